@@ -42,6 +42,7 @@ if TYPE_CHECKING:
         Headers,
         Identity,
         Job,
+        JobPage,
         LogLine,
         Member,
         Membership,
@@ -87,6 +88,7 @@ if TYPE_CHECKING:
         TransactionDescription,
         TransactionPartition,
         TransactionSummary,
+        UnfinishedJob,
         User,
         partition_of,
     )
@@ -123,6 +125,7 @@ __all__ = [
     "Headers",
     "Identity",
     "Job",
+    "JobPage",
     "LogLine",
     "Member",
     "Membership",
@@ -168,6 +171,7 @@ __all__ = [
     "TransactionDescription",
     "TransactionPartition",
     "TransactionSummary",
+    "UnfinishedJob",
     "User",
     "partition_of",
 ]

@@ -448,7 +448,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the table of unfinished jobs is nearly full"
+              summary: "a queue is near its limit of retried, delayed or blocked jobs"
               runbook: docs/operate/alerts.md#distlogqueuetablefull
   - name: JobsLost
     interval: 1m

@@ -222,7 +222,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the table of unfinished jobs is nearly full"
+          summary: "a queue is near its limit of retried, delayed or blocked jobs"
           runbook: docs/operate/alerts.md#distlogqueuetablefull
       - alert: DistlogJobsLost
         expr: >-

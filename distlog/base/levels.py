@@ -126,5 +126,7 @@ DORMANT_WINDOWS_LEVEL = 8
 PROMOTION_TIMES_LEVEL = 9
 # A follower awaits a commit that the leader holds back, before it answers from its own state.
 AWAITED_COMMITS_LEVEL = 9
+# Queues may be ordered.  An older leader would ignore that setting.
+ORDERED_QUEUES_LEVEL = 9
 
 HIGHEST_LEVEL = 9

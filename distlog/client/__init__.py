@@ -75,11 +75,13 @@ from distlog.client.identity import Identity
 from distlog.client.move_admin import MovedTopic, MovePlan, MoveStatus
 from distlog.client.producing.producer import Producer
 from distlog.client.queue_admin import (
+    JobPage,
     QueueDescription,
     QueueMember,
     QueuePartition,
     QueueSummary,
     RedriveResult,
+    UnfinishedJob,
 )
 from distlog.client.quota_admin import ClientQuota, QuotaUsage
 from distlog.client.schema_admin import SchemaReference, SchemaSubject, SchemaVersion
@@ -140,6 +142,7 @@ __all__ = [
     "Headers",
     "Identity",
     "Job",
+    "JobPage",
     "LogLine",
     "Member",
     "Membership",
@@ -185,6 +188,7 @@ __all__ = [
     "TransactionDescription",
     "TransactionPartition",
     "TransactionSummary",
+    "UnfinishedJob",
     "User",
     "partition_of",
 ]

@@ -52,7 +52,14 @@ from distlog.client.move_admin import (
 )
 from distlog.client.node_admin import leave_cluster, membership_of_node, status_of_node
 from distlog.client.producing.partitioning import KnownPartitions
-from distlog.client.queue_admin import QueueAdmin, QueueDescription, QueueSummary, RedriveResult
+from distlog.client.queue_admin import (
+    JOB_COUNT_MAX,
+    JobPage,
+    QueueAdmin,
+    QueueDescription,
+    QueueSummary,
+    RedriveResult,
+)
 from distlog.client.quota_admin import ClientQuota, QuotaAdmin, QuotaUsage
 from distlog.client.responses import (
     check_created,
@@ -628,6 +635,26 @@ class AdminMethods:
         """
         check_texts(group=group)
         return await self._queue_admin.describe(group, self._deadline())
+
+    async def list_jobs(self, group: str, *, count_max: int = 100, cursor: str = "") -> JobPage:
+        """Return a page of a queue's jobs that are running, retried or delayed, or block a key.
+
+        Jobs that have failed before come first, and delayed jobs last.  The list has only the
+        topics that the client may consume.
+
+        Args:
+            group: The name of the queue.
+            count_max: The most jobs to return, from 1 to 200.
+            cursor: The `cursor` of the previous page; "" for the first page.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+        """
+        check_texts(group=group, cursor=cursor)
+        if not 1 <= whole_number("count_max", count_max) <= JOB_COUNT_MAX:
+            raise InvalidRequest("count_max", f"must be from 1 to {JOB_COUNT_MAX}, not {count_max}")
+        request = log_pb2.ListJobsRequest(group=group, count_max=count_max, cursor=cursor)
+        return await self._queue_admin.list_jobs(request, self._deadline())
 
     async def configure_queue(
         self, group: str, configs: Mapping[str, object] | None = None

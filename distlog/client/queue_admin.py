@@ -16,6 +16,9 @@ from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import Routing
 from distlog.errors import GroupNotFound
 
+# The most jobs in one page.
+JOB_COUNT_MAX = 200
+
 _attempt = partial(feature_attempt, stub="queues", feature="Queues")
 
 
@@ -33,9 +36,13 @@ class QueueSummary:
         dead_count: The dead letters that were not sent back.
         oldest_age_ms: How long the oldest waiting or locked job has been due.
         fullness: The used share of the limit of retries.  At 1, the queue hands out no new jobs.
-        problem: Why the last dead letter could not be written; "" if it was written.
+            For an ordered queue, it is the share of the look-ahead in the fullest partition.
+        problem: Why the last dead letter could not be written; "" if it was written.  An ordered
+            queue also reports a job that it cannot read.
         delay_fullness: The used share of the limit of delayed jobs.  From 1 on, new delayed jobs
             are refused, and the delayed jobs of Kafka's producers may come late.
+        is_ordered: Whether the queue runs the jobs of each key in order.
+        blocked_count: How many of the waiting jobs are behind an earlier job of their key.
     """
 
     name: str
@@ -49,6 +56,8 @@ class QueueSummary:
     fullness: float
     problem: str
     delay_fullness: float = field(default=0.0, kw_only=True)
+    is_ordered: bool = field(default=False, kw_only=True)
+    blocked_count: int = field(default=0, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +74,8 @@ class QueuePartition:
         delayed_count: The number of jobs that are not due yet.
         dead_count: The dead letters that were not sent back.
         oldest_age_ms: How long the oldest waiting or locked job has been due.
+        blocked_count: How many of the waiting jobs are behind an earlier job of their key.  It
+            counts only the jobs that the leader has read, which it does while a worker asks.
     """
 
     topic: str
@@ -76,6 +87,7 @@ class QueuePartition:
     delayed_count: int
     dead_count: int
     oldest_age_ms: int
+    blocked_count: int = field(default=0, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +120,56 @@ class QueueDescription(QueueSummary):
     configs: Mapping[str, str]
     workers: tuple[QueueMember, ...]
     partitions: tuple[QueuePartition, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class UnfinishedJob:
+    """A job that is running, retried or delayed, or that blocks its key.
+
+    Attributes:
+        topic: The name of the topic.
+        partition: The number of the partition.
+        offset: The offset of the job's record.
+        state: "running" while a worker has locked the job, "retried" before its next attempt, or
+            "delayed" by its producer.  A "failed" job waits for its dead letter.  A "waiting" job
+            waits for a worker, and blocks other jobs.
+        attempt_count: The number of its deliveries, including the one that is running.
+        due_ms: The earliest time of the next attempt, in milliseconds since the Unix epoch; 0 if
+            there is none.
+        member_id: The id of the worker that has locked the job, or "".
+        error: The reason of its last failure; "" if the worker gave none, or the leader has
+            forgotten it.
+        blocked_count: The number of later jobs of its key, in an ordered queue.
+        task_name: The name of a Celery task; otherwise "".
+        task_id: The id of a Celery task; otherwise "".
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    state: str
+    attempt_count: int
+    due_ms: int
+    member_id: str
+    error: str
+    blocked_count: int
+    task_name: str
+    task_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class JobPage:
+    """One page of the unfinished jobs of a queue.
+
+    Attributes:
+        jobs: The jobs of this page.
+        cursor: Pass it to `list_jobs` for the next page; "" on the last page.
+        time_ms: The leader's time, with which it compares `due_ms`.
+    """
+
+    jobs: tuple[UnfinishedJob, ...]
+    cursor: str
+    time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +215,12 @@ class QueueAdmin:
                 QueuePartition(**values_of(QueuePartition, each)) for each in found.partitions
             ),
         )
+
+    async def list_jobs(self, request: log_pb2.ListJobsRequest, deadline: Deadline) -> JobPage:
+        attempt = _attempt("ListJobs", request, feature="Lists of jobs")
+        page = await retries.at_leader(self._routing, attempt, deadline)
+        jobs = tuple(UnfinishedJob(**values_of(UnfinishedJob, each)) for each in page.jobs)
+        return JobPage(jobs, page.cursor, page.time_ms)
 
     async def configure(self, group: str, configs: Mapping[str, str], deadline: Deadline) -> bool:
         request = log_pb2.ConfigureQueueRequest(group=group, configs=configs)

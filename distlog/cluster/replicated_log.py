@@ -42,6 +42,7 @@ from distlog.cluster.peers import Peers
 from distlog.cluster.queues.across_shards import QueuesAcrossShards
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
+from distlog.cluster.queues.job_list import JobList
 from distlog.cluster.queues.queue_admin import QueueAdmin
 from distlog.cluster.queues.redrive import Redrive
 from distlog.cluster.raft.read_index import no_leader
@@ -182,7 +183,12 @@ class ReplicatedLog:
         )
         self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock, self.shards)
         self.queues_across_shards = QueuesAcrossShards(
-            attachment, reads, self.shards, self.queues, self.queue_admin
+            attachment,
+            reads,
+            self.shards,
+            self.queues,
+            self.queue_admin,
+            JobList(self.queues, self.clock),
         )
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)
         self.moves = Moves(

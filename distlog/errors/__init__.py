@@ -358,8 +358,9 @@ class TooManyDelayedJobs(DistlogError):
 
     reason = "TOO_MANY_DELAYED_JOBS"
     text = (
-        "a queue of topic {topic!r} is at its limit of delayed jobs (1,000,000, and 5,000,000 "
-        "in the cluster): try again when some are finished, or write the job without a delay"
+        "a queue of topic {topic!r} is at its limit of delayed jobs (1,000,000, or 50,000 if it "
+        "is ordered, and 5,000,000 in the cluster): try again when some are finished, or write "
+        "the job without a delay"
     )
     topic: str
 

@@ -71,6 +71,8 @@ class Operation(Enum):
     DELETE_GROUP = ("delete a group", {On.GROUP: ADMINISTER})
 
     WORK = ("take and settle jobs of a queue", {On.GROUP: CONSUME, On.TOPIC: CONSUME})
+    # The errors of jobs can hold their data.
+    LIST_JOBS = ("list the jobs of a queue", {On.GROUP: CONSUME, On.LISTED_TOPIC: CONSUME})
     # The topic is that of the dead letters.
     CONFIGURE_QUEUE = ("configure a queue", {On.GROUP: ADMINISTER, On.TOPIC: PRODUCE})
 

@@ -202,7 +202,7 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(34, TrimLocal, 0, fixed(TrimLocal, "<QQ"),
          archiving.need, archiving.check, archiving.apply, frees_space=True),
     Kind(35, ConfigureQueue, 0, queues.CONFIGURE,
-         always(queues.QUEUES), queues.check_configure, queues.apply_configure,
+         queues.need_of_configure, queues.check_configure, queues.apply_configure,
          delegated_level=QUEUES_LEVEL, metadata_key=queues.configure_key),
     Kind(36, StartQueue, queues.FLAG_RESET, queues.START,
          always(queues.QUEUES), queues.check_start, queues.apply_start, carries_metadata=True),

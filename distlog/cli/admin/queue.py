@@ -1,28 +1,31 @@
 """Manage queues and Kafka's share groups.
 
-Count their jobs, change their settings, and send their dead letters back.
+Count and list their jobs, change their settings, and send their dead letters back.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, duration_text, printable
 from distlog.cli.admin.resets import add_reset_arguments, check_reset, run_reset
-from distlog.cli.common.arguments import add_action
+from distlog.cli.common.arguments import add_action, count
 from distlog.cli.common.connecting import ActionResult, print_action
 from distlog.cli.common.terminal import UNKNOWN, table
 from distlog.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from distlog.client import Client, QueuePartition, QueueSummary
+    from distlog.client import Client, QueueDescription, QueuePartition, QueueSummary, UnfinishedJob
 
 EXAMPLES = ("distlog queue list", "distlog queue describe mail", "distlog queue redrive mail")
 COUNT_COLUMNS = ("WAITING", "LOCKED", "DELAYED", "DEAD", "OLDEST")
+PAGE_SIZE_MAX = 200
+# The table shows this many characters of an error's first line.
+ERROR_LENGTH_MAX = 200
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -37,6 +40,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
     add_action(actions, "list", "show all queues, and count their jobs", EXAMPLES[0])
     named("describe", "show the partitions, the workers and the settings of a queue")
+    jobs = named(
+        "jobs", "show the jobs that are running, retried or delayed, or block a key, with errors"
+    )
+    jobs.add_argument(
+        "--limit",
+        type=page_size,
+        default=50,
+        metavar="N",
+        help=f"show at most this many jobs, from 1 to {PAGE_SIZE_MAX} (default 50)",
+    )
+    jobs.add_argument(
+        "--cursor", default="", help="continue the list where the previous page has ended"
+    )
     configure = named(
         "configure", "create a queue, or change its settings", "share.delivery.count.limit=10"
     )
@@ -76,6 +92,12 @@ def setting(text: str) -> tuple[str, str]:
     return name, value
 
 
+def page_size(text: str) -> int:
+    if not 1 <= count(text) <= PAGE_SIZE_MAX:
+        raise argparse.ArgumentTypeError(f"must be from 1 to {PAGE_SIZE_MAX}, not {text}")
+    return int(text)
+
+
 def run(namespace: argparse.Namespace) -> int:
     if namespace.action == "reset":
         check_reset(namespace)
@@ -111,24 +133,9 @@ def _counts(of: QueueSummary | QueuePartition) -> Sequence[str]:
 async def describe_queue(client: Client, namespace: argparse.Namespace) -> ActionResult:
     queue = await client.describe_queue(namespace.name)
     parts = [queue_table([queue])]
-    if queue.problem:
-        parts.append(f"cannot write dead letters: {printable(queue.problem)}")
-    if queue.fullness >= 1:
-        parts.append("hands out no new jobs: too many wait for a retry")
-    if queue.delay_fullness >= 1:
-        parts.append("has too many delayed jobs: new ones are refused, and Kafka's may come late")
+    parts += _problems(queue)
     if queue.partitions:
-        rows = [
-            (
-                each.topic,
-                str(each.partition),
-                str(each.start_offset),
-                str(each.end_offset),
-                *_counts(each),
-            )
-            for each in queue.partitions
-        ]
-        parts.append(table(("TOPIC", "PARTITION", "START", "END", *COUNT_COLUMNS), rows))
+        parts.append(_partition_table(queue))
     if queue.workers:
         workers = [
             (printable(each.member_id), printable(each.host) or UNKNOWN, str(each.locked_count))
@@ -137,6 +144,68 @@ async def describe_queue(client: Client, namespace: argparse.Namespace) -> Actio
         parts.append(table(("WORKER", "HOST", "LOCKED"), workers))
     settings = [(name, printable(text) or UNKNOWN) for name, text in queue.configs.items()]
     return asdict(queue), "\n\n".join([*parts, table(("SETTING", "VALUE"), settings)])
+
+
+def _problems(queue: QueueSummary) -> Iterator[str]:
+    problem = printable(queue.problem)
+    if problem:
+        yield problem if queue.is_ordered else f"cannot write dead letters: {problem}"
+    if queue.fullness >= 1 and queue.is_ordered:
+        yield "reads no further in a partition: too many jobs are blocked, retried or delayed"
+    elif queue.fullness >= 1:
+        yield "hands out no new jobs: too many wait for a retry"
+    if queue.delay_fullness >= 1:
+        yield "has too many delayed jobs: new ones are refused, and Kafka's may come late"
+
+
+def _partition_table(queue: QueueDescription) -> str:
+    columns = ["TOPIC", "PARTITION", "START", "END", *COUNT_COLUMNS]
+    if queue.is_ordered:
+        columns.append("BLOCKED")
+    rows = []
+    for each in queue.partitions:
+        numbers = each.partition, each.start_offset, each.end_offset
+        row = [each.topic, *map(str, numbers), *_counts(each)]
+        if queue.is_ordered:
+            row.append(str(each.blocked_count))
+        rows.append(row)
+    return table(columns, rows)
+
+
+async def list_jobs(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    page = await client.list_jobs(
+        namespace.name, count_max=namespace.limit, cursor=namespace.cursor
+    )
+    if not page.jobs:
+        return asdict(page), "no job is running, retried or delayed"
+    rows = [_job_cells(each, page.time_ms) for each in page.jobs]
+    # Most queues have no use for some of the columns.
+    columns = [name for name in rows[0] if any(row[name] for row in rows)]
+    text = table(columns, [[row[name] or UNKNOWN for name in columns] for row in rows])
+    if page.cursor:
+        text += f"\n\nthere are more jobs: add --cursor {page.cursor}"
+    return asdict(page), text
+
+
+def _job_cells(job: UnfinishedJob, now_ms: int) -> dict[str, str]:
+    """Return the text of each column; "" if the job has none."""
+    due = ""
+    if job.state != "running":
+        due = f"in {duration_text(job.due_ms - now_ms)}" if job.due_ms > now_ms else "now"
+    first_line, _, _ = job.error.strip().partition("\n")
+    return {
+        "TOPIC": job.topic,
+        "PARTITION": str(job.partition),
+        "OFFSET": str(job.offset),
+        "STATE": job.state,
+        "ATTEMPTS": str(job.attempt_count),
+        "BLOCKS": str(job.blocked_count or ""),
+        "DUE": due,
+        "WORKER": printable(job.member_id),
+        "TASK": printable(job.task_name),
+        "TASK_ID": printable(job.task_id),
+        "ERROR": printable(first_line[:ERROR_LENGTH_MAX]),
+    }
 
 
 async def configure_queue(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -171,6 +240,7 @@ async def delete_queue(client: Client, namespace: argparse.Namespace) -> ActionR
 ACTIONS: dict[str, Callable[[Client, argparse.Namespace], Awaitable[ActionResult]]] = {
     "list": list_queues,
     "describe": describe_queue,
+    "jobs": list_jobs,
     "configure": configure_queue,
     "redrive": redrive_queue,
     "reset": reset_queue,

@@ -48,6 +48,8 @@ class QueueOptions(TypedDict, total=False):
     Attributes:
         dead_letters: The topic for jobs that have failed for good, which is created if it is
             missing; by default TOPIC.dead.  None discards these jobs.
+        ordered: True makes the queue run the jobs of each key one at a time, in their order.  False
+            changes nothing: only `configure_queue` ends the order.
         attempts: How often a job is delivered; by default 10 times.
         retry_delay_s: The pause after the first failure, which doubles after each further failure;
             by default 1 s.
@@ -68,6 +70,7 @@ class QueueOptions(TypedDict, total=False):
     """
 
     dead_letters: str | None
+    ordered: bool
     attempts: int
     retry_delay_s: Duration
     retry_delay_max_s: Duration
@@ -93,6 +96,7 @@ class WorkerSettings:
     is_embedded: bool
     outage_timeout_s: float
     dead_letters: str | None
+    ordered: bool = False
     attempts: int = 10
     retry_delay_s: float = 1.0
     retry_delay_max_s: float = 600.0
@@ -109,6 +113,7 @@ class WorkerSettings:
         if not isinstance(self.group, str):
             raise TypeError(f"group must be a str, not {self.group!r}")
         check_type("dead_letters", self.dead_letters, str | None, "a str or None")
+        check_type("ordered", self.ordered, bool, "True or False")
         check_items("configs", self.configs)
         for name, value in self.configs.items():
             config_value(name, value)
@@ -150,7 +155,7 @@ class WorkerSettings:
 
     def queue_configs(self) -> dict[str, str]:
         """Return the settings of the queue in the cluster."""
-        return {
+        configs = {
             "share.auto.offset.reset": "earliest",
             "share.isolation.level": "read_committed",
             "share.record.lock.duration.ms": str(round(self.lock_s * 1000)),
@@ -161,6 +166,10 @@ class WorkerSettings:
             "distlog.delays.enable": "true",
             "distlog.resume.enable": "false" if self.is_embedded else "true",
         } | {name: str(config_value(name, value)) for name, value in self.configs.items()}
+        if self.ordered:
+            # Older nodes refuse this name, whatever its value.
+            configs["distlog.order.enable"] = "true"
+        return configs
 
     def delay_s(self, attempt: int) -> float:
         """Return the pause after a failed attempt.

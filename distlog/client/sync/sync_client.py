@@ -27,7 +27,7 @@ from distlog.client.loop_thread import Work
 from distlog.client.move_admin import MOVE_RATE_MAX, MovePlan, MoveStatus
 from distlog.client.producing.producer import RESPONSE_TIMEOUT_S
 from distlog.client.producing.window import BATCH_RECORD_COUNT, BATCH_SIZE, MEMORY_SIZE
-from distlog.client.queue_admin import QueueDescription, QueueSummary, RedriveResult
+from distlog.client.queue_admin import JobPage, QueueDescription, QueueSummary, RedriveResult
 from distlog.client.quota_admin import ClientQuota, QuotaUsage
 from distlog.client.schema_admin import GivenSchema, SchemaReference, SchemaSubject, SchemaVersion
 from distlog.client.schema_values import Encoder
@@ -1094,6 +1094,22 @@ class SyncClient(SyncBase):
             GroupNotFound: The queue does not exist.
         """
         return self._thread.run(self._client.describe_queue(group))
+
+    def list_jobs(self, group: str, *, count_max: int = 100, cursor: str = "") -> JobPage:
+        """Return a page of a queue's jobs that are running, retried or delayed, or block a key.
+
+        Jobs that have failed before come first, and delayed jobs last.  The list has only the
+        topics that the client may consume.
+
+        Args:
+            group: The name of the queue.
+            count_max: The most jobs to return, from 1 to 200.
+            cursor: The `cursor` of the previous page; "" for the first page.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+        """
+        return self._thread.run(self._client.list_jobs(group, count_max=count_max, cursor=cursor))
 
     def configure_queue(self, group: str, configs: Mapping[str, object] | None = None) -> bool:
         """Create a queue unless it exists, and change its settings.

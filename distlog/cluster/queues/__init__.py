@@ -13,6 +13,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     shard_calls   asks those shards about their parts
     starts        decides where a queue begins in a topic
     changes       orders the changes of topics and settings, so that permission checks stay valid
+    job_list      lists the unfinished jobs, with their last_errors and Celery's task_names
     redrive       sends dead letters back
     settling      proposes outcomes and dead letters; dead_letter_places: where these go
     wakeups       knows which partitions have work, and wakes one waiting member
@@ -20,9 +21,10 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     read_ahead    reads delayed jobs shortly before they are due
     unread_delays finds the delayed jobs that no worker has reached, for the counts
     dispatch      decides which records of one partition a member gets; no clock, no event loop
+    key_lines     lines up the jobs of an ordered queue by key
     crashes       finds the record that crashes its workers, and spares its neighbours
     schedule      finds delayed rows in the order of their times
-    capacity      the limits of delayed and of retried jobs
+    capacity      the limits of delayed, retried and blocked jobs
     record_cache  reads and decodes records
 
     take     wait -> read -> lock -> confirm leadership -> deliveries

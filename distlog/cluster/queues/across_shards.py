@@ -1,4 +1,4 @@
-"""Describes queues across all their shards, on shard 0's leader.
+"""Describes queues and lists their jobs across all their shards, on shard 0's leader.
 
 A call that needs a shard which does not answer raises ShardUnavailable.
 """
@@ -7,19 +7,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from distlog.base.shard_roles import data_shards_in
+from distlog.cluster.queues import capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import Member
+from distlog.cluster.queues.job_list import JobList, JobQuery, JobView
 from distlog.cluster.queues.queue_admin import QueueAdmin, QueueView
 from distlog.cluster.queues.shard_calls import call_shards, steady_owners
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
-from distlog.errors import DistlogError, GroupNotFound, QueueNotFound
+from distlog.errors import DistlogError, GroupNotFound, InvalidRequest, QueueNotFound
+from distlog.state.metadata.queue_metadata import shards_of
 from distlog.state.moves.queue_cutover import check_complete
+from distlog.state.queues.settings import ORDERED, has_order
 
 # One call describes queues with about this many partitions, and each queue counts as ten more.
 DESCRIBED_COUNT_MAX = 2000
@@ -28,6 +33,7 @@ QUEUE_WEIGHT = 10
 EMPTY_TIMEOUT_S = 1.0
 
 DESCRIBE = Method("DescribeQueues", list[str], list[QueueView])
+LIST_JOBS = Method("ListJobs", JobQuery, list[JobView])
 # Takes a queue and partition ids.  Returns the sum of their ends, or UNFINISHED.
 FINISHED_END = Method("FinishedEnd", tuple[str, list[int]], int)
 UNFINISHED = -1
@@ -43,13 +49,16 @@ class QueuesAcrossShards:
         shards: Shards,
         coordinator: QueueCoordinator,
         admin: QueueAdmin,
+        jobs: JobList,
     ) -> None:
         self._attachment = attachment
         self._reads = reads
         self._shards = shards
         self._coordinator = coordinator
         self._admin = admin
+        self._jobs = jobs
         shards.links.serve(DESCRIBE, self._describe_here)
+        shards.links.serve(LIST_JOBS, self._list_jobs_here)
         shards.links.serve(FINISHED_END, self._finished_end_here)
 
     async def describe(self, name: str) -> QueueView:
@@ -122,6 +131,48 @@ class QueuesAcrossShards:
                 views.append(self._own_part(name))
             await asyncio.sleep(0)
         return views
+
+    async def list_jobs(self, query: JobQuery) -> list[JobView]:
+        """Return the first jobs from the query's cursor on.  Raises QueueNotFound."""
+        shards = data_shards_in(shards_of(self._coordinator.find_topics(query.topics)))
+        with steady_owners(self._attachment.state):
+            parts = await call_shards(self._shards.links, LIST_JOBS, dict.fromkeys(shards, query))
+            parts.append(await self._own_jobs(query))
+        jobs = sorted([job for part in parts for job in part], key=lambda job: job.cursor)
+        return jobs[: query.count_max]
+
+    async def _list_jobs_here(self, _origin: Origin, query: JobQuery) -> list[JobView]:
+        await self._shards.catch_up()
+        await self._reads.confirm()
+        await self._coordinator.starts.complete(query.queue)
+        return await self._own_jobs(query)
+
+    async def _own_jobs(self, query: JobQuery) -> list[JobView]:
+        await self._find_delays(query.queue)
+        if refused := check_complete(self._attachment.state, query.queue):
+            raise refused
+        return await self._jobs.page(query)
+
+    async def check_order(self, name: str, configs: Mapping[str, str]) -> None:
+        """Raise InvalidRequest if these settings would order a queue with too many delayed jobs.
+
+        Works on any node.
+        """
+        stored = self._attachment.state.queues.by_name.get(name)
+        if stored is None or has_order(stored.configs) or not has_order(configs):
+            return
+        count = self._coordinator.capacity.delayed_count(stored)
+        shards = shards_of(self._admin.read_topics(name))
+        requests = {shard: [name] for shard in shards if shard != self._shards.number}
+        for views in await call_shards(self._shards.links, DESCRIBE, requests):
+            count += sum(each.delayed_count for view in views for each in view.partitions)
+        if count > capacity.ORDERED_DELAYED_COUNT_MAX:
+            problem = (
+                f"needs a queue with at most {capacity.ORDERED_DELAYED_COUNT_MAX:,} delayed jobs, "
+                f"but this one has {count:,}: a delayed job holds up its key, so give them a topic "
+                "and a queue of their own"
+            )
+            raise InvalidRequest(ORDERED, problem)
 
     async def is_empty(self, member: Member) -> bool:
         """Tell whether all records in a member's topics were finished at one instant.

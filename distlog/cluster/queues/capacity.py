@@ -2,6 +2,10 @@
 
 Delays and retries have separate limits, so that delayed jobs do not stop other jobs.
 Only the limit of retries stops deliveries, and only in the queue that has reached the limit.
+
+An ordered queue has one limit instead of those of retries and of folding: its *look-ahead*, which
+is the weight of its lines (key_lines.py).  Blocked jobs have rows, so the limit of retries could
+stop the very jobs that they wait for.
 """
 
 from __future__ import annotations
@@ -10,11 +14,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from distlog.cluster.queues.key_lines import KeyLines
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import InvalidRequest, TooManyDelayedJobs
 from distlog.records.block import Block
 from distlog.records.delays import DELAY_MS_MAX
+from distlog.state.queues.settings import has_order
 from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX, StoredQueue
 from distlog.state.topics import Partition, Topic
 
@@ -22,6 +28,8 @@ from distlog.state.topics import Partition, Topic
 RETRY_ROW_COUNT_MAX = 100_000
 # gRPC and HTTP refuse further delayed jobs once a queue has this many.
 DELAYED_COUNT_MAX = 1_000_000
+# The same for an ordered queue, whose delayed jobs could otherwise fill its look-ahead for 30 days.
+ORDERED_DELAYED_COUNT_MAX = 50_000
 # The limit for all queues does not apply to a queue with fewer delayed jobs than this.
 SPARED_DELAYED_COUNT = 10_000
 # From this share of the limit on, further delayed jobs are surplus (folding.py).
@@ -33,6 +41,11 @@ UNFOLDING_FULLNESS_MAX = 1.2
 CLOCK_SKEW_MS = 60_000
 # Small batches of delayed jobs share one `Written`, until that has this many jobs.
 WRITTEN_COUNT_MIN = 250
+# An ordered queue reads no further in a partition whose lines have this weight.
+LOOK_AHEAD_MAX = 2_000_000
+# The same for all partitions of all queues.  It does not apply below the spared weight.
+ALL_LOOK_AHEAD_MAX = 5_000_000
+SPARED_LOOK_AHEAD = 10_000
 
 
 class Room(NamedTuple):
@@ -42,6 +55,8 @@ class Room(NamedTuple):
     may_unfold: bool
     # Newly found delayed jobs are beyond the limit.
     has_surplus: bool
+    # False if an ordered queue is at the limit of its look-ahead.
+    may_look_ahead: bool = True
 
 
 @dataclass(slots=True)
@@ -69,8 +84,22 @@ class Capacity:
         self._written: dict[int, list[Written]] = {}
         # The number of all jobs in `_written`.
         self._written_count = 0
+        # The weight of the lines of all ordered queues, about a second ago.
+        self.all_look_ahead = 0
+
+    def room_of(self, queue: StoredQueue, lines: KeyLines | None) -> Room:
+        """Return the room of one partition.  `lines` is None unless the queue is ordered."""
+        if lines is None:
+            return self.room(queue)
+        return Room(
+            may_begin_jobs=True,
+            may_unfold=True,
+            has_surplus=False,
+            may_look_ahead=self.look_ahead_fullness(lines) < 1,
+        )
 
     def room(self, queue: StoredQueue) -> Room:
+        """Return the room of an unordered queue."""
         own = queue.usage
         all_count = self._attachment.state.queues.usage.delayed_count
         with_folded_count = own.delayed_count + own.folded_count
@@ -85,10 +114,22 @@ class Capacity:
         """Return the used share of the limit of retries."""
         return queue.usage.retry_row_count / RETRY_ROW_COUNT_MAX
 
+    def look_ahead_fullness(self, lines: KeyLines) -> float:
+        """Return the used share of the look-ahead of one partition."""
+        shared = min(self.all_look_ahead / ALL_LOOK_AHEAD_MAX, lines.weight / SPARED_LOOK_AHEAD)
+        return max(lines.weight / LOOK_AHEAD_MAX, shared)
+
     def delay_fullness(self, queue: StoredQueue) -> float:
-        """Return the used share of the limit of delayed jobs, including jobs not yet read."""
-        count = queue.usage.delayed_count + queue.usage.folded_count + sum(self._unread(queue))
-        return _fullness(count, self._attachment.state.queues.usage.delayed_count)
+        """Return the used share of the limit of delayed jobs."""
+        count = self.delayed_count(queue)
+        fullness = _fullness(count, self._attachment.state.queues.usage.delayed_count)
+        if has_order(queue.configs):
+            return max(fullness, count / ORDERED_DELAYED_COUNT_MAX)
+        return fullness
+
+    def delayed_count(self, queue: StoredQueue) -> int:
+        """Count the delayed jobs that a queue has read, or that this leader has proposed."""
+        return queue.usage.delayed_count + queue.usage.folded_count + sum(self._unread(queue))
 
     def _unread(self, queue: StoredQueue) -> Iterator[int]:
         """Yield the counts of the written delayed jobs that a queue has not read yet."""
@@ -117,9 +158,12 @@ class Capacity:
             raise InvalidRequest("delay", problem)
         table = self._attachment.state.queues
         all_count = table.usage.delayed_count + table.usage.folded_count + self._written_count
-        if delay_ms > 0 and all_count >= DELAYED_COUNT_MAX:
-            for each in table.by_name.values():
-                if partition.partition_id in each.positions and self.delay_fullness(each) >= 1:
+        if delay_ms <= 0 or all_count < min(DELAYED_COUNT_MAX, ORDERED_DELAYED_COUNT_MAX):
+            return
+        for each in table.by_name.values():
+            if partition.partition_id in each.positions:
+                may_be_full = all_count >= DELAYED_COUNT_MAX or has_order(each.configs)
+                if may_be_full and self.delay_fullness(each) >= 1:
                     raise TooManyDelayedJobs(topic.name)
 
     def count_delays(self, partition: Partition, block: Block) -> None:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from distlog.cluster.queues import crashes
 from distlog.cluster.queues.capacity import Room
 from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic
+from distlog.cluster.queues.key_lines import KeyLines
 from distlog.cluster.queues.record_cache import CHUNK_COUNT_MAX, Chunk, size_of
 from distlog.cluster.queues.schedule import Entry, Schedule
 from distlog.records.delays import due_ms_of
@@ -178,19 +179,25 @@ class Source(NamedTuple):
 class Dispatcher:
     """Hands out the records of one partition for one queue, during one term."""
 
-    def __init__(self, queue: str, partition: Partition, position: Position) -> None:
+    def __init__(
+        self, queue: str, partition: Partition, position: Position, *, is_ordered: bool
+    ) -> None:
         self.queue = queue
         self.partition = partition
         self.position = position
         # The records from here on are fresh: this leader has not looked at them.
         self.scanned = position.cursor
         self._fresh_paused_ms = 0
-        # Invariant: an unfinished record is fresh, locked, settling, a suspect, parked, a pending
-        # finding, or in one of the next three: the schedule of delayed rows, the schedule of folded
-        # rows, or the heap of all other ranges.
+        # Only in an ordered queue: all unfinished records before `scanned`.
+        self.lines: KeyLines | None = None
+        # Only in an ordered queue: why the record at `scanned` could not be read, or "".
+        self.scan_problem = ""
+        # Invariant: an unfinished record is fresh, blocked, locked, settling, a suspect, parked, a
+        # pending finding, or in one of the next three: the schedule of delayed rows, the schedule
+        # of folded rows, or the heap of all other ranges.
         self._delays = Schedule(position, are_delayed)
         self._folds = Schedule(position, are_folded)
-        self._ranges = _other_entries(position)
+        self._ranges: list[Entry] = []
         # Due ranges that could not be read, as (first, end).
         # Only the first range is tried again, because thousands of them would starve the other
         # records.
@@ -220,6 +227,21 @@ class Dispatcher:
         self.is_reading = False
         # The delayed records from here on were found beyond the limit of the queue (folding.py).
         self.surplus_from: int | None = None
+        self.start_over(is_ordered=is_ordered)
+
+    def start_over(self, *, is_ordered: bool) -> None:
+        """Find the unfinished records again.  An ordered queue reads them all, for their keys."""
+        if is_ordered:
+            self.lines = KeyLines()
+            self.scanned = self.position.first_unfinished
+            self._ranges = []
+        else:
+            self.lines = None
+            self.scanned = self.position.cursor
+            self._ranges = _other_entries(self.position)
+        self.scan_problem = ""
+        self.surplus_from = None
+        self.reschedule()
 
     def is_current(self, queues: QueueTable) -> bool:
         """Return False once a reset, a deletion or a move has taken the position away."""
@@ -228,6 +250,18 @@ class Dispatcher:
     def schedule(self, due_ms: int, first: int, end: int) -> None:
         """Look at the range [first, end) again at `due_ms`."""
         heapq.heappush(self._ranges, (due_ms, first, end))
+
+    def unblock(self, first: int, end: int, now_ms: int) -> None:
+        """Schedule the successor of each head in [first, end) that is finished or trimmed."""
+        if self.lines is None:
+            return
+        for head in self.lines.heads_in(first, end):
+            has_ended = head < self.partition.start_offset or self.position.row_at(head) is None
+            if not has_ended or head in self.locks:
+                continue
+            if (successor := self.lines.pop(head)) is not None:
+                # With the time 0, long lines would starve the retries.
+                self.schedule(now_ms, successor, successor + 1)
 
     def schedule_delay(self, row: Row) -> None:
         """Look at a delayed row when it is due.  The row must be in the position already."""
@@ -260,7 +294,8 @@ class Dispatcher:
         if self._parked:
             times.append(self._parked_until_ms)
         if self.scanned < end:
-            times.append(max(self._fresh_paused_ms, begin_ms))
+            scan_ms = begin_ms if room.may_look_ahead else now_ms + FULL_PAUSE_MS
+            times.append(max(self._fresh_paused_ms, scan_ms))
         if delays := self._delays.upcoming():
             due_ms, _, _ = delays[0]
             times.append(max(due_ms, begin_ms))
@@ -342,12 +377,15 @@ class Dispatcher:
             rows = self.position.unfinished(max(first, self.partition.start_offset), stop)
             row = next(rows, None)
             steps += 1
+            # An ordered queue needs the key of each fresh record, whatever its state.
+            lines = self.lines if is_fresh else None
             if row is None:
                 advance(stop)
-            elif row.status == Status.FOLDED and not may_unfold:
+                self.unblock(first, stop, take.now_ms)
+            elif lines is None and row.status == Status.FOLDED and not may_unfold:
                 advance(row.end)
                 self._folds.add(row)
-            elif row.due_ms > take.now_ms:
+            elif lines is None and row.due_ms > take.now_ms:
                 # Schedule the row again: if the clock has gone back, no other entry covers the row.
                 advance(row.end)
                 self.schedule(row.due_ms, row.first, row.end)
@@ -359,7 +397,9 @@ class Dispatcher:
                 return _wanted(row, stop, is_fresh)
             else:
                 part = row.part(row.first, min(row.end, chunk.end))
-                if row.status == Status.FOLDED:
+                if lines is not None:
+                    reached = self._line_up(lines, chunk, range(row.first, stop), take.count)
+                elif row.status == Status.FOLDED:
                     reached = self._unfold(part, chunk)
                 else:
                     reached = self._visit(take, part, chunk)
@@ -395,7 +435,8 @@ class Dispatcher:
         if self._parked and self._parked_until_ms <= take.now_ms:
             first, stop = self._parked[0]
             return Source(first, stop, self._pass_parked)
-        if self.scanned < end and room.may_begin_jobs and self._fresh_paused_ms <= take.now_ms:
+        may_scan = room.may_begin_jobs and room.may_look_ahead
+        if self.scanned < end and may_scan and self._fresh_paused_ms <= take.now_ms:
             return Source(self.scanned, end, self._pass_fresh, is_fresh=True)
         return None
 
@@ -426,6 +467,33 @@ class Dispatcher:
 
     def _pass_fresh(self, offset: int) -> None:
         self.scanned = offset
+        self.scan_problem = ""
+
+    def _line_up(self, lines: KeyLines, chunk: Chunk, fresh: range, head_count_max: int) -> int:
+        """Add the unfinished records of a chunk to their lines, and schedule the heads.
+
+        Returns the first offset that was not handled.
+        """
+        end = min(fresh.stop, chunk.end)
+        head_count = 0
+        for row in self.position.unfinished(fresh.start, end):
+            offset = row.first
+            is_folded = row.status == Status.FOLDED
+            for record in chunk.between(row.first, row.end):
+                if head_count == head_count_max:
+                    return offset
+                if offset < record.offset and not is_folded:
+                    self._skip(row, offset, record.offset)
+                offset = record.offset + 1
+                if is_folded and due_ms_of(record.headers) < row.due_ms:
+                    # The record is finished, and must not hold up its key until the row is due.
+                    continue
+                if lines.add(record.offset, record.key):
+                    head_count += 1
+                    self.schedule(row.due_ms, record.offset, offset)
+            if offset < row.end and not is_folded:
+                self._skip(row, offset, row.end)
+        return end
 
     def _visit(self, take: Take, row: Row, chunk: Chunk) -> int:
         """Handle the records of a due row in order, while the take has room.
@@ -448,6 +516,9 @@ class Dispatcher:
             if not take.has_room or len(self.locks) + self.failing_count >= settings.lock_count_max:
                 return offset
             if offset in self.locks or offset in self.settling:
+                pass
+            elif self.lines is not None and offset not in self.lines.heads:
+                # `_line_up` or `unblock` will schedule the record.
                 pass
             elif record.headers and is_for_another(record, self.queue):
                 self.changes.append(Row(offset, offset + 1, status=Status.FINISHED))

@@ -53,11 +53,9 @@ class JobCutover:
             count = 0
             for partition_id in moving_ids.intersection(stored.positions):
                 queue = self._running.queue(name)
-                position = stored.positions[partition_id]
                 if self._running.is_held_back(queue):
                     return f"the workers of the queue {name!r} are still joining a new leader"
-                dispatcher = queue.dispatchers.get(partition_id)
-                if dispatcher is not None and dispatcher.position is position:
+                if (dispatcher := queue.current_dispatcher(partition_id)) is not None:
                     count += len(dispatcher.locks) + len(dispatcher.settling)
             if count:
                 return f"the queue {name!r} has {count_text(count, 'running or reserved job')}"

@@ -22,7 +22,8 @@ from distlog.state.topics import Partition
 # The reasons that the leader writes into dead letters.
 REJECTED = "The record was rejected."
 EXHAUSTED = "The record has reached its delivery limit."
-LOCK_LOST = "The record has reached its delivery limit. Its worker stopped, or its lock expired."
+WORKER_LOST = "Its worker stopped, or its lock expired."
+LOCK_LOST = f"{EXHAUSTED} {WORKER_LOST}"
 BEYOND_RETENTION = "The topic would delete the record before its retry is due."
 
 
@@ -72,7 +73,9 @@ class Outcomes:
         An outcome counts only if the member has the record's lock.
 
         Args:
-            accepts_late: An ACCEPT counts even without the lock.
+            accepts_late: An ACCEPT counts even without the lock.  In an ordered queue it does not
+                count while another member has the lock, because the next job must wait for that
+                member.
 
         Raises GroupMemberUnknown and InvalidRequest, and has then changed nothing.
         """
@@ -95,13 +98,16 @@ class Outcomes:
             lock = None if dispatcher is None else dispatcher.locks.get(offset)
             is_counted = lock is not None and lock.member is member
             if action is Action.ACCEPT:
-                if not is_counted and accepts_late:
+                is_taken = lock is not None and queue.settings.is_ordered
+                if not is_counted and accepts_late and not is_taken:
                     own = self._running.own_dispatcher(member, queue, partition_id, offset)
                     is_counted = own is not None
                 if is_counted and dispatcher is not None:
                     accepted[dispatcher].append(offset)
                     if lock is not None:
                         dispatcher.unlock(lock)
+                    if lock is None or lock.row.delivery_count:
+                        self._settling.errors.drop(dispatcher, offset)
             elif lock is None or not is_counted:
                 # All other actions need the lock.
                 pass
@@ -161,12 +167,13 @@ class Outcomes:
             due_ms = now_ms + delay_ms if delay_ms else 0
             row = Row(offset, offset + 1, due_ms, count, old.lost_count)
             if has_failed and not queue.settings.dead_letter_topic:
-                rows.setdefault(dispatcher, []).append(self._settling.discard(row))
+                rows.setdefault(dispatcher, []).append(self._settling.discard(dispatcher, row))
             elif has_failed:
                 reason = reason or (REJECTED if action is Action.REJECT else EXHAUSTED)
                 pending.append(self._settling.fail(dispatcher, queue.settings, row, reason))
             else:
                 counts["retried"] += 1
+                self._settling.errors.keep(dispatcher, offset, reason)
                 rows.setdefault(dispatcher, []).append(row)
         for dispatcher, each in rows.items():
             pending += self._settling.store(dispatcher, each)
@@ -194,6 +201,8 @@ class Outcomes:
                 self._settling.fail(lock.dispatcher, queue.settings, row, LOCK_LOST)
             else:
                 self._settling.counts["retried"] += 1
+                if row.delivery_count > lock.row.delivery_count:
+                    self._settling.errors.keep(lock.dispatcher, row.first, WORKER_LOST)
                 rows[lock.dispatcher].append(row)
         for dispatcher, each in rows.items():
             self._settling.store(dispatcher, each)

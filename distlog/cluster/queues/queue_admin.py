@@ -18,6 +18,8 @@ from distlog.cluster.queues.changes import (
 )
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dead_letter_places import check_dead_letter_topic
+from distlog.cluster.queues.dispatch import Dispatcher
+from distlog.cluster.queues.running_queues import RunningQueue
 from distlog.cluster.queues.shard_calls import call_shards
 from distlog.cluster.queues.starts import appended_ms
 from distlog.cluster.replica.attachment import Attachment, not_found
@@ -65,6 +67,8 @@ class PartitionView:
     dead_count: int
     # How long the oldest waiting or locked record has been due; 0 if there is none.
     oldest_age_ms: int
+    # The waiting records that are behind an earlier record of their key.  Older shards omit it.
+    blocked_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,10 +80,11 @@ class QueueView:
     settings: QueueSettings
     members: Sequence[MemberView]
     partitions: Sequence[PartitionView]
-    # The used shares of the limits of retries and of delayed jobs (capacity.py).
+    # The used shares of the limits of retries and of delayed jobs (capacity.py).  An ordered queue
+    # has its look-ahead instead of the first.
     fullness: float
     delay_fullness: float
-    # Why the last dead letter could not be written; "" if it was written.
+    # As in `QueueSummary` of log.proto.
     problem: str
 
 
@@ -263,15 +268,12 @@ class QueueAdmin:
             dead_count_max += len(range(max(offsets.start, start_offset), offsets.stop))
         for partition_id, position in queue.stored.positions.items():
             partition = state.partition_by_id(partition_id)
-            dispatcher = queue.dispatchers.get(partition_id)
+            dispatcher = queue.current_dispatcher(partition_id)
             assert partition is not None, "a position goes with its partition"
             end = state.readable_end(partition, committed=queue.settings.reads_committed)
-            locked_count = 0
-            if dispatcher is not None and dispatcher.position is position:
-                locked_count = len(dispatcher.locks)
             dead_count = min(position.dead_count, dead_count_max)
             dead_count_max -= dead_count
-            views.append(self._view(partition, position, end, locked_count, dead_count))
+            views.append(self._view(partition, position, end, dispatcher, dead_count))
         return QueueView(
             name,
             queue.configs,
@@ -281,13 +283,38 @@ class QueueAdmin:
                 for each in queue.members.values()
             ),
             sorted(views, key=lambda each: each.partition),
-            self._coordinator.capacity.retry_fullness(queue.stored),
+            self._fullness(queue),
             self._coordinator.capacity.delay_fullness(queue.stored),
-            self._coordinator.settling.problems.get(name, ""),
+            self._problem(name, queue),
         )
 
+    def _fullness(self, queue: RunningQueue) -> float:
+        capacity = self._coordinator.capacity
+        if not queue.settings.is_ordered:
+            return capacity.retry_fullness(queue.stored)
+        all_lines = [each.lines for each in queue.dispatchers.values() if each.lines is not None]
+        return max(map(capacity.look_ahead_fullness, all_lines), default=0.0)
+
+    def _problem(self, name: str, queue: RunningQueue) -> str:
+        of_letter = self._coordinator.settling.problems.get(name, "")
+        if not queue.settings.is_ordered:
+            return of_letter
+        for each in queue.dispatchers.values():
+            if each.scan_problem:
+                topic, partition = each.partition.name
+                return (
+                    f"cannot read offset {each.scanned} of partition {partition} of {topic}, and "
+                    f"delivers no later job: {each.scan_problem}"
+                )
+        return f"cannot write a dead letter: {of_letter}" if of_letter else ""
+
     def _view(
-        self, partition: Partition, position: Position, end: int, locked_count: int, dead_count: int
+        self,
+        partition: Partition,
+        position: Position,
+        end: int,
+        dispatcher: Dispatcher | None,
+        dead_count: int,
     ) -> PartitionView:
         start = partition.start_offset
         now_ms = self._clock.wall_ms()
@@ -313,13 +340,18 @@ class QueueAdmin:
         if oldest_undelayed_offset is not None:
             written_ms = appended_ms(partition, oldest_undelayed_offset) or now_ms
             due_since_ms = min(due_since_ms, written_ms)
+        locked_count = 0 if dispatcher is None else len(dispatcher.locks)
+        waiting_count = max(0, due_count - locked_count)
+        lines = None if dispatcher is None else dispatcher.lines
         return PartitionView(
             partition=partition.name,
             start_offset=max(position.first_unfinished, start),
             end_offset=end,
-            waiting_count=max(0, due_count - locked_count),
+            waiting_count=waiting_count,
             locked_count=locked_count,
             delayed_count=delayed_count,
             dead_count=dead_count,
             oldest_age_ms=now_ms - due_since_ms,
+            # The lines also have delayed records, and trimmed records that no take has passed yet.
+            blocked_count=0 if lines is None else min(lines.blocked_count, waiting_count),
         )

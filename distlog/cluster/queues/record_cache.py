@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 
 import numpy as np
 
@@ -24,6 +25,7 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.fetching import native_reader
 from distlog.records.kafka.reading import LazyBatch, kafka_batches
 from distlog.state.queues.rows import RowArray, Rows, are_folded, job_counts
+from distlog.state.queues.table import Position
 from distlog.state.topics import Partition
 from distlog.storage.log import StoredBatch
 
@@ -42,6 +44,8 @@ READ_SIZE = 128 << 10
 RECORD_OVERHEAD_SIZE = 200
 # The event loop decodes up to this many uncompressed records itself; a worker decodes the rest.
 INLINE_COUNT_MAX = 200
+# Below this share of unfinished records, it is quicker to decode those one by one.
+SPARSE_SHARE = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +105,13 @@ def decode_picks(
         if size >= size_max or unpacked.size >= UNPACKED_SIZE_MAX:
             break
     return picks
+
+
+def decode_sparse(batches: Sequence[StoredBatch], offsets: Sequence[int], size_max: int) -> Chunk:
+    """Return a chunk that has only the records at ascending offsets.  Raises CorruptBatch."""
+    picks = decode_picks(batches, offsets, size_max)
+    records = [record for pick in picks for record in pick.records]
+    return Chunk(offsets[0], picks[-1].end, records, sum([pick.size for pick in picks]))
 
 
 class UnpackedBatches:
@@ -206,14 +217,28 @@ class RecordCache:
         committed: bool,
         waits: bool = False,
         size_max: int = CHUNK_SIZE_MAX,
+        position: Position | None = None,
     ) -> Chunk:
-        """Return the chunk that begins at `offset`.  Raises the errors of `TopicReads.read`."""
+        """Return the chunk that begins at `offset`.  Raises the errors of `TopicReads.read`.
+
+        Args:
+            position: The chunk may lack the records that are finished in this position.
+        """
         count_max = min(count_max, CHUNK_COUNT_MAX)
         size_max = min(size_max, CHUNK_SIZE_MAX)
         read_size = min(size_max, READ_SIZE * count_max // CHUNK_COUNT_MAX)
         batches = await self._batches(partition, offset, read_size, committed, waits)
         if _is_small(batches):
             return decode(batches, offset, count_max, size_max)
+        if position is not None:
+            end = batches[-1].next_offset
+            rows = position.unfinished(offset + 1, end)
+            later = (each for row in rows for each in range(row.first, row.end))
+            offsets = [offset, *islice(later, count_max)]
+            if len(offsets) > count_max:
+                end = offsets[-1]
+            if len(offsets) < SPARSE_SHARE * (end - offset):
+                return await self._worker.submit(decode_sparse, batches, offsets, size_max)
         return await self._worker.submit(decode, batches, offset, count_max, size_max)
 
     async def pick(

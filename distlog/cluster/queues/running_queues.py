@@ -23,6 +23,9 @@ ID_LENGTH_MAX = 300
 # In a queue with the setting `resumes`, a new leader gives the members this long to name their
 # locks.
 HOLD_BACK_S = 3.0
+# Without that setting, an ordered queue waits until the old locks have expired, but at most this
+# long.
+HOLD_BACK_S_MAX = 60.0
 # An idle worker calls less often than a busy worker.
 # After this time, even an idle worker has noticed a frozen leader, and has joined the new leader.
 REJOIN_S = 10.0
@@ -43,6 +46,13 @@ class RunningQueue:
     # By partition id.
     dispatchers: dict[int, Dispatcher] = field(default_factory=dict)
 
+    def current_dispatcher(self, partition_id: int) -> Dispatcher | None:
+        """Return the dispatcher of the present position in a partition, but create none."""
+        found = self.dispatchers.get(partition_id)
+        if found is None or found.position is not self.stored.positions.get(partition_id):
+            return None
+        return found
+
 
 class RunningQueues:
     """The state that all parts of the coordinator share.  It follows the replicated state."""
@@ -61,9 +71,9 @@ class RunningQueues:
         self._term = 0
         # The last entry that was applied when the coordinator began to serve that term.
         self._first_index = 0
-        # While true, queues with the setting `resumes` deliver nothing: see HOLD_BACK_S.
-        self._holds_back = False
         self._elected_s = 0.0
+        # How long this node had led at the last tick, up to about HOLD_BACK_S_MAX.
+        self._led_s = 0.0
         self._stalls = Stalls()
         # The total time for which this node was stalled.
         # `now_s` leaves that time out, so that a stall shortens neither locks nor sessions.
@@ -96,17 +106,20 @@ class RunningQueues:
             self._first_index = self._attachment.state.last_applied_index
             self._stalls = Stalls(self._clock.monotonic(), self._attachment.replica.tick_interval_s)
             self._elected_s = self.now_s
-            self._holds_back = True
+            self._led_s = 0.0
 
     def tick(self) -> None:
         """Keep the time of the engine.  Raises as `lead` does."""
         self.lead()
         self._stalled_s += self._stalls.tick(self._clock.monotonic())
-        if self._holds_back and self.now_s >= self._elected_s + HOLD_BACK_S:
-            # All partitions become ready in one step.  Otherwise a take would get the records of
-            # the first one, whatever its priority.
-            self._holds_back = False
-            for queue in self.by_name.values():
+        if self._led_s >= HOLD_BACK_S_MAX:
+            return
+        held = [each for each in self.by_name.values() if self.is_held_back(each)]
+        self._led_s = self.now_s - self._elected_s
+        for queue in held:
+            if not self.is_held_back(queue):
+                # All partitions become ready in one step.  Otherwise a take would get the records
+                # of the first one, whatever its priority.
                 queue.wakeups.update_all()
 
     def rejoin_left_s(self, name: str) -> float:
@@ -154,9 +167,13 @@ class RunningQueues:
             queue = RunningQueue(stored, stored.configs, settings, wakeups, is_inherited)
             self.by_name[name] = queue
         elif queue.configs is not stored.configs:
+            old = queue.settings
             # Parse first: if that fails, the next call must try again.
             queue.settings = parse_settings(stored.configs)
             queue.configs = stored.configs
+            if _needs_new_lines(old, queue.settings):
+                for each in queue.dispatchers.values():
+                    each.start_over(is_ordered=queue.settings.is_ordered)
             queue.wakeups.update_all()
         return queue
 
@@ -199,7 +216,7 @@ class RunningQueues:
         if found is None and position is not None:
             partition = self._attachment.state.partition_by_id(partition_id)
             assert partition is not None, "a position goes with its partition"
-            found = Dispatcher(name, partition, position)
+            found = Dispatcher(name, partition, position, is_ordered=queue.settings.is_ordered)
             queue.dispatchers[partition_id] = found
             queue.wakeups.add(found)
         return found
@@ -232,7 +249,7 @@ class RunningQueues:
             return None
         if self.is_paused(queue, dispatcher):
             return None
-        room = self._capacity.room(queue.stored)
+        room = self._capacity.room_of(queue.stored, dispatcher.lines)
         return dispatcher.next_work_ms(now_ms, self.readable_end(queue, partition), room)
 
     def is_paused(self, queue: RunningQueue, dispatcher: Dispatcher) -> bool:
@@ -245,11 +262,25 @@ class RunningQueues:
         )
 
     def is_held_back(self, queue: RunningQueue) -> bool:
-        """Tell whether a new leader still waits for members to name their locks.
+        """Tell whether a new leader still waits for the locks of earlier leaders.
 
         Partitions that are new to the queue wait too, or they would overtake higher priorities.
         """
-        return self._holds_back and queue.settings.resumes and queue.is_inherited
+        if not queue.is_inherited:
+            return False
+        settings = queue.settings
+        if settings.resumes:
+            return self._led_s < HOLD_BACK_S
+        if settings.is_ordered and not self.is_embedded:
+            return self._led_s < min(settings.lock_ms / 1000, HOLD_BACK_S_MAX)
+        return False
+
+
+def _needs_new_lines(old: QueueSettings, new: QueueSettings) -> bool:
+    if old.is_ordered != new.is_ordered:
+        return True
+    # The isolation level decides whether aborted records are jobs.
+    return new.is_ordered and old.reads_committed != new.reads_committed
 
 
 def feed_stamp(queue: RunningQueue, topic: Topic | None) -> Hashable:

@@ -12,6 +12,7 @@ from typing import Any
 from distlog.base.throttle import Throttle
 from distlog.cluster.queues.dead_letter_places import DeadLetterPlaces
 from distlog.cluster.queues.dispatch import ONLY_FOR, Dispatcher
+from distlog.cluster.queues.last_errors import REASON_LENGTH_MAX, LastErrors
 from distlog.cluster.queues.record_cache import RecordCache
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
@@ -28,7 +29,6 @@ from distlog.state.topics import Partition
 logger = logging.getLogger("distlog.consensus.queues")
 
 DEAD_LETTER_HEADER = "__dlq.errors."
-REASON_LENGTH_MAX = 4096
 # The reason for a dead letter that is written in a later attempt, if this leader does not have the
 # original reason.
 REASON_LOST = "The record was rejected, or has reached its delivery limit."
@@ -40,8 +40,6 @@ DEAD_LETTER_PAUSE_MS = 5000
 ROW_COUNT_MAX = 10_000
 # How many dead letters are read and proposed at the same time.
 DEAD_LETTER_COUNT_MAX = 16
-# For how many refused dead letters the leader keeps the reason.
-REASON_COUNT_MAX = 1000
 # Neighbours often fail together, and each read unpacks a whole batch.
 READ_AHEAD_COUNT = 200
 WARN_INTERVAL_S = 60.0
@@ -73,8 +71,7 @@ class Settling:
         self._throttle = Throttle(WARN_INTERVAL_S)
         self._tasks: set[asyncio.Task[None]] = set()
         self._room = asyncio.Semaphore(DEAD_LETTER_COUNT_MAX)
-        # The reasons of refused dead letters, by queue, partition id and offset.
-        self._reasons: dict[tuple[str, int, int], str] = {}
+        self.errors = LastErrors()
         # By queue: why its last dead letter could not be written.
         self.problems: dict[str, str] = {}
         # Since the node started: "accepted", "retried", "lock_lost", "dead_letter",
@@ -84,7 +81,7 @@ class Settling:
     def stop(self) -> None:
         for task in self._tasks:
             task.cancel()
-        self._reasons.clear()
+        self.errors.clear()
         self.problems.clear()
 
     def accept(self, dispatcher: Dispatcher, offsets: Sequence[int]) -> list[asyncio.Future[Any]]:
@@ -124,6 +121,14 @@ class Settling:
         unfinished = [row for row in rows if is_refused or row.status != Status.FINISHED]
         for row in _merged(unfinished):
             dispatcher.schedule(max(row.due_ms, pause_ms), row.first, row.end)
+        self.offer_next(dispatcher, rows)
+
+    def offer_next(self, dispatcher: Dispatcher, rows: Sequence[Row]) -> None:
+        """Offer the records that have become available, now that these rows have an answer."""
+        if dispatcher.lines is not None:
+            now_ms = self._clock.wall_ms()
+            for row in rows:
+                dispatcher.unblock(row.first, row.end, now_ms)
         self._changed(dispatcher)
 
     def store_findings(self, dispatcher: Dispatcher, settings: QueueSettings) -> None:
@@ -139,8 +144,8 @@ class Settling:
             )
             future.add_done_callback(partial(self._findings_stored, dispatcher, changes))
         for row in failed:
-            key = dispatcher.queue, dispatcher.partition.partition_id, row.first
-            self.fail(dispatcher, settings, row, self._reasons.pop(key, REASON_LOST))
+            reason = self.errors.find(dispatcher, row.first) or REASON_LOST
+            self.fail(dispatcher, settings, row, reason)
         if dispatcher.lost_count:
             self.report_loss(dispatcher.queue, dispatcher.partition, dispatcher.lost_count)
             dispatcher.lost_count = 0
@@ -158,7 +163,7 @@ class Settling:
             dispatcher.pause_fresh(at_ms)
             for row in _merged([Row(each.first, each.end) for each in changes]):
                 dispatcher.schedule(at_ms, row.first, row.end)
-        self._changed(dispatcher)
+        self.offer_next(dispatcher, changes)
 
     def propose_rows(
         self, queue: str, partition: Partition, version: int, rows: Sequence[Row]
@@ -200,9 +205,10 @@ class Settling:
 
     # --- Dead letters ----------------------------------------------------------------------------
 
-    def discard(self, row: Row) -> Row:
+    def discard(self, dispatcher: Dispatcher, row: Row) -> Row:
         """Count a failed record that gets no dead letter, and return the row to store."""
         self.counts["discarded"] += 1
+        self.errors.drop(dispatcher, row.first)
         return Row(row.first, row.end, status=Status.FINISHED)
 
     def fail(
@@ -213,7 +219,7 @@ class Settling:
         The future is done when the outcome is stored.  Nobody needs to await the future.
         """
         if not settings.dead_letter_topic:
-            (stored,) = self.store(dispatcher, [self.discard(row)])
+            (stored,) = self.store(dispatcher, [self.discard(dispatcher, row)])
             return stored
         dispatcher.settling[row.first] += 1
         dispatcher.failing_count += 1
@@ -241,19 +247,19 @@ class Settling:
             if replica is not None and not dispatcher.is_current(replica.state_machine.queues):
                 raise
             self._dead_letter_failed(queue, settings, error)
-            if len(self._reasons) < REASON_COUNT_MAX:
-                self._reasons[queue, dispatcher.partition.partition_id, row.first] = reason
+            self.errors.keep(dispatcher, row.first, reason)
             due_ms = self._clock.wall_ms() + DEAD_LETTER_PAUSE_MS
             (stored,) = self.store(dispatcher, [row._replace(due_ms=due_ms, status=Status.FAILED)])
             await asyncio.shield(stored)
         else:
             if is_written:
                 self.counts["dead_letter"] += 1
+            self.errors.drop(dispatcher, row.first)
             self.problems.pop(queue, None)
         finally:
             _end_settling(dispatcher, [row.first])
             dispatcher.failing_count -= 1
-            self._changed(dispatcher)
+            self.offer_next(dispatcher, [row])
 
     async def _write_dead_letter(
         self, dispatcher: Dispatcher, settings: QueueSettings, row: Row, reason: str

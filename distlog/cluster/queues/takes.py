@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from itertools import chain, islice
 
 from distlog.base.throttle import Throttle
@@ -27,8 +27,8 @@ logger = logging.getLogger("distlog.consensus.queues")
 
 # The limit for all queues together.
 LOCK_COUNT_MAX = 200_000
-# A take passes over about this many delayed records of a partition before it tries the next
-# partition.
+# A take passes over about this many delayed or blocked records of a partition before it tries the
+# next partition.
 PASSED_COUNT_MAX = 4000
 # Each ready partition of a topic gets its share of the cache, but at least this many bytes.
 CHUNK_SIZE_MIN = 32 << 10
@@ -36,6 +36,8 @@ CHUNK_SIZE_MIN = 32 << 10
 DOWNLOAD_PAUSE_MS = 50
 # The pause after a read has failed.
 UNREADABLE_PAUSE_MS = 5000
+# An ordered queue keeps a chunk of older records for each stretch of this many offsets.
+STRETCH_COUNT = 64
 
 
 class Takes:
@@ -224,9 +226,10 @@ class Takes:
             reader = (dispatcher, take.settings.reads_committed)
             if not is_fresh and (pick := self._records.find_pick(reader, offset)):
                 return pick
-            # A reader has one chunk of fresh records, and one of older records.  Either may do.
+            # A reader has a chunk of fresh records, and chunks of older records.  Either may do.
             find = self._records.find
-            return find((*reader, is_fresh), offset) or find((*reader, not is_fresh), offset)
+            own = find((*reader, _slot(dispatcher, offset, is_fresh)), offset)
+            return own or find((*reader, _slot(dispatcher, offset, not is_fresh)), offset)
 
         passed_count = 0
         while take.has_room and self.lock_count < LOCK_COUNT_MAX:
@@ -244,7 +247,7 @@ class Takes:
             take.now_s = self._running.now_s
             take.expires_s = take.now_s + queue.settings.lock_ms / 1000
             before = len(take.taken)
-            room = self._capacity.room(queue.stored)
+            room = self._capacity.room_of(queue.stored, dispatcher.lines)
             wanted = dispatcher.fill(
                 take, self._running.readable_end(queue, partition), room, chunk_at
             )
@@ -258,6 +261,9 @@ class Takes:
                 self._settling.store_findings(dispatcher, queue.settings)
             if wanted is None:
                 break
+            if dispatcher.lines is not None and (wanted.is_fresh or not wanted.record_count):
+                # A million blocked jobs may follow, and they make no findings.
+                passed_count += PASSED_COUNT_MAX // 2
             if passed_count >= PASSED_COUNT_MAX:
                 return False
             dispatcher.is_reading = True
@@ -293,8 +299,10 @@ class Takes:
                     wanted.record_count,
                     committed=committed,
                     size_max=max(CHUNK_SIZE_MIN, CACHE_SIZE_MAX // 2 // ready_count),
+                    position=None if dispatcher.lines is None else dispatcher.position,
                 )
-                self._records.keep((dispatcher, committed, wanted.is_fresh), chunk)
+                slot = _slot(dispatcher, wanted.offset, wanted.is_fresh)
+                self._records.keep((dispatcher, committed, slot), chunk)
         except Downloading:
             dispatcher.pause(wanted, self._clock.wall_ms() + DOWNLOAD_PAUSE_MS, keeps_turn=True)
         except DistlogError as error:
@@ -302,6 +310,8 @@ class Takes:
             is_current = dispatcher.is_current(self._attachment.state.queues)
             if is_current and wanted.offset >= partition.start_offset:
                 dispatcher.pause(wanted, self._clock.wall_ms() + UNREADABLE_PAUSE_MS)
+                if wanted.is_fresh and dispatcher.lines is not None:
+                    dispatcher.scan_problem = str(error)
                 if self._throttle.allows(self._clock.monotonic()):
                     logger.warning(
                         "cannot read records of a queue, retrying: fix the reported problem "
@@ -310,3 +320,10 @@ class Takes:
                         *partition.name,
                         error,
                     )
+
+
+def _slot(dispatcher: Dispatcher, offset: int, is_fresh: bool) -> Hashable:
+    """Name the place of a reader's chunk.  The heads of an ordered queue may lie far apart."""
+    if is_fresh or dispatcher.lines is None:
+        return is_fresh
+    return "stretch", offset // STRETCH_COUNT

@@ -1,7 +1,8 @@
 """Finds the delayed jobs that no worker has reached, so that they do not count as waiting.
 
 A queue learns the time of a job when a worker reaches that job.  Without this module, one reminder
-for next week would make an autoscaler start a worker.  The findings serve only for counts.
+for next week would make an autoscaler start a worker.  The findings serve only for counts and
+for the list of jobs.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import contextlib
 from array import array
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -86,6 +87,24 @@ class UnreadDelays:
             earliest_ms=int(times_ms.min()) if len(times_ms) else None,
             undelayed_offset=unread[leading_count] if leading_count < len(unread) else None,
         )
+
+    def pending_offsets(
+        self, position: Position, first: int, now_ms: int, count: int
+    ) -> Iterator[list[int]]:
+        """Yield the found jobs from `first` on that are not due, in parts of at most `count`."""
+        findings = self._found.get(position) or Findings()
+        while (start := bisect_left(findings.offsets, first)) < len(findings.offsets):
+            offsets = np.array(findings.offsets[start : start + count])
+            times_ms = np.array(findings.times_ms[start : start + count])
+            yield offsets[times_ms > now_ms].tolist()
+            first = int(offsets[-1]) + 1
+
+    def due_ms(self, position: Position, offset: int) -> int:
+        """Return the time of a job that was found; 0 for any other offset."""
+        findings = self._found.get(position) or Findings()
+        index = bisect_left(findings.offsets, offset)
+        is_found = index < len(findings.offsets) and findings.offsets[index] == offset
+        return findings.times_ms[index] if is_found else 0
 
     def keep_only(self, places: Sequence[Unread]) -> None:
         """Forget the other positions, and the jobs that workers have reached."""

@@ -77,6 +77,13 @@ class QueueUpkeep:
     def _look_for_changes(self) -> None:
         """Wake takes for the changes of topics, settings and limits, which no event reports."""
         state = self._attachment.state
+        self._capacity.all_look_ahead = sum(
+            each.lines.weight
+            for queue in self._running.by_name.values()
+            if queue.settings.is_ordered
+            for each in queue.dispatchers.values()
+            if each.lines is not None
+        )
         for name in list(self._running.by_name):
             if name not in state.queues.by_name:
                 self._running.forget(name)
@@ -168,4 +175,7 @@ class QueueUpkeep:
         gone = Row(0, rows[-1].end, status=Status.FINISHED)
         await asyncio.shield(self._settling.propose_rows(name, partition, position.version, [gone]))
         self._settling.report_loss(name, partition, sum(each.job_count for each in rows))
+        queue = self._running.by_name.get(name)
+        if queue is not None and (dispatcher := queue.current_dispatcher(partition_id)):
+            self._settling.offer_next(dispatcher, [gone])
         return True

@@ -759,6 +759,7 @@ class QueueSample(NamedTuple):
     delayed: int
     waiting: int
     locked: int
+    blocked: int
     worker_count: int
     name: str
 
@@ -807,6 +808,7 @@ class QueueTotals:
         for each in queues:
             for state in ("waiting", "locked", "delayed", "dead"):
                 samples.put("queue_jobs", getattr(each, state), each.name, state)
+            samples.put("queue_blocked_jobs", each.blocked, each.name)
             samples.put("queue_oldest_age_seconds", each.age_ms / 1000, each.name)
             if is_first:
                 samples.put("queue_workers", each.worker_count, each.name)
@@ -832,6 +834,7 @@ class QueueTotals:
                 sum(each.delayed_count for each in parts),
                 sum(each.waiting_count for each in parts),
                 sum(each.locked_count for each in parts),
+                sum(each.blocked_count for each in parts),
                 len(view.members),
                 view.name,
             )

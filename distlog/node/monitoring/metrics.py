@@ -363,6 +363,12 @@ CHAPTERS = (
                 "state",
             ),
             _gauge(
+                "queue_blocked_jobs",
+                "Waiting jobs that are behind an earlier job of their key, for the same queues. "
+                "More workers do not help these jobs.",
+                "group",
+            ),
+            _gauge(
                 "queue_oldest_age_seconds",
                 "How long the oldest waiting or locked job has been due, for the same queues.",
                 "group",
@@ -370,8 +376,8 @@ CHAPTERS = (
             _gauge("queue_workers", "Workers of the same queues.", "group"),
             _gauge(
                 "queue_table_fill_ratio",
-                "Used share of the limit of retries or of delayed jobs, whichever is fuller, for "
-                "the fullest queue. Only the leader reports it.",
+                "Used share of the limit of retries, of delayed jobs, or of an ordered queue's "
+                "look-ahead: the greatest of all queues. Only the leader reports it.",
             ),
             _gauge(
                 "queues_failing_dead_letters",

@@ -619,7 +619,11 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
         f"{queue.waiting_count:,} jobs wait, {queue.locked_count:,} are locked, and "
         f"{queue.delayed_count:,} are delayed"
     )
-    if queue.problem:
+    if queue.problem and queue.is_ordered:
+        problem = f"The queue {name} is held up: {queue.problem}."
+        remedy = "Correct the cause. Until then, these jobs and those behind them stay unfinished."
+        yield Finding("queue", "error", name, problem, remedy)
+    elif queue.problem:
         problem = f"The queue {name} cannot write a dead letter: {queue.problem}."
         yield Finding(
             "queue",
@@ -636,11 +640,14 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
         )
         yield Finding("queue", "warning", name, problem, remedy)
     if queue.fullness >= QUEUE_FULLNESS_MAX and (queue.waiting_count or queue.delayed_count):
-        problem = f"The queue {name} is at {queue.fullness:.0%} of its limit of retries: {counts}."
-        remedy = (
-            "At 100% it hands out only retries, and its other jobs wait. "
-            "Fix the jobs that fail: see the log of its workers."
-        )
+        if queue.is_ordered:
+            limit = "look-ahead"
+            effect = "it reads no further in that partition, so new keys wait"
+        else:
+            limit = "limit of retries"
+            effect = "it hands out only retries, and its other jobs wait"
+        problem = f"The queue {name} is at {queue.fullness:.0%} of its {limit}: {counts}."
+        remedy = f"At 100% {effect}. Fix the jobs that fail: see `distlog queue jobs`."
         yield Finding("queue", "error" if queue.fullness >= 1 else "warning", name, problem, remedy)
     if queue.delay_fullness >= QUEUE_FULLNESS_MAX and (queue.waiting_count or queue.delayed_count):
         share = f"{queue.delay_fullness:.0%}"
@@ -657,10 +664,16 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
             f"The oldest job of the queue {name} has been due for "
             f"{duration_text(queue.oldest_age_ms)}: {counts}."
         )
-        remedy = (
-            f"It has {count_text(queue.worker_count, 'worker')}. Start more, or delete an unused "
-            "queue with `distlog queue delete`."
-        )
+        if queue.blocked_count and queue.worker_count:
+            remedy = (
+                f"{queue.blocked_count:,} of them are behind an earlier job of their key, and more "
+                "workers do not help those. Find that job with `distlog queue jobs`."
+            )
+        else:
+            remedy = (
+                f"It has {count_text(queue.worker_count, 'worker')}. Start more, or delete an "
+                "unused queue with `distlog queue delete`."
+            )
         yield Finding("queue", "warning", name, problem, remedy)
     if queue.dead_count:
         problem = f"The queue {name} has {count_text(queue.dead_count, 'dead letter')}."

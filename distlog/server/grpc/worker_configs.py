@@ -8,6 +8,9 @@ A queue has one set of settings for all its topics.  If a worker's settings diff
 
 By default, workers of different topics name different dead-letter topics.  That difference alone is
 no reason for a refusal.
+
+A worker can make a queue ordered, but never unordered.  If it asks for an order that the queue does
+not get, it is refused.
 """
 
 from __future__ import annotations
@@ -20,11 +23,19 @@ from distlog.errors import InvalidRequest
 from distlog.security.operations import Operation
 from distlog.server.common.gate import Access
 from distlog.server.common.queue_rights import check_hidden
-from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, parse_settings
+from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, ORDERED, parse_settings
 
 logger = logging.getLogger("distlog.consensus.queues")
 
 REMEDY = "Use another group, or the same options, or `distlog queue configure`"
+
+
+def worker_configs(given: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of a worker, without one that would end the order of its queue."""
+    configs = dict(given)
+    if configs.get(ORDERED, "").lower() in ("", "false"):
+        configs.pop(ORDERED, None)
+    return configs
 
 
 async def offer_configs(
@@ -36,6 +47,7 @@ async def offer_configs(
     errors of a write.
     """
     admin = log.queue_admin
+    await log.queues_across_shards.check_order(name, configs)
     await admin.await_changes(name)
     admin.check_settings(configs)
     present = admin.configs(name) or {}
@@ -46,7 +58,7 @@ async def offer_configs(
         is_default = configs.get(DEAD_LETTER_TOPIC) == f"{topics[0]}.dead"
         if is_default and present.get(DEAD_LETTER_TOPIC) not in (None, *topics):
             conflicts.pop(DEAD_LETTER_TOPIC, None)
-        if conflicts and not set(topics) <= set(known):
+        if ORDERED in conflicts or (conflicts and not set(topics) <= set(known)):
             problem = f"the queue reads other topics with other settings. {REMEDY}: "
             problem += _listed(conflicts)
             raise InvalidRequest("group", problem)

@@ -835,13 +835,15 @@ class Transactions(Struct):
 class JobCounts(Struct):
     """Dead letters count until they are sent back.
 
-    The age says how long the oldest waiting or locked job has been due.
+    The age says how long the oldest waiting or locked job has been due. Blocked jobs are those of
+    the waiting jobs that are behind an earlier job of their key.
     """
 
     waiting_count: int
     locked_count: int
     delayed_count: int
     dead_count: int
+    blocked_count: int
     oldest_age_ms: int
 
 
@@ -850,10 +852,12 @@ class QueueSummary(JobCounts):
 
     At a delay_fullness of 1, it refuses delayed jobs.
 
-    The problem says why the last dead letter could not be written.
+    The problem says why the last dead letter could not be written. An ordered queue also reports a
+    job that it cannot read, and its fullness is that of the look-ahead in its fullest partition.
     """
 
     name: str
+    is_ordered: bool
     topics: list[str]
     worker_count: int
     fullness: float
@@ -891,6 +895,42 @@ class Queue(QueueSummary):
     configs: dict[str, str]
     workers: list[QueueMember]
     partitions: list[QueuePartition]
+
+
+class JobsQuery(Input):
+    limit: Annotated[int, Meta(ge=1, le=200)] = 100
+    cursor: Annotated[str, Meta(max_length=300, description="From the last response.")] = ""
+
+
+class UnfinishedJob(Struct):
+    """The state is running, retried, delayed, failed or waiting.
+
+    A failed job waits for its dead letter. A waiting job is listed only if it blocks other jobs.
+    The leader may have forgotten the error. Only Celery's tasks have a name and an id.
+    """
+
+    topic: str
+    partition: int
+    offset: Int64
+    state: str
+    attempt_count: int
+    due_ms: int
+    member_id: str
+    error: str
+    blocked_count: int
+    task_name: str
+    task_id: str
+
+
+class JobPage(Struct):
+    """Jobs that have failed before come first, and delayed jobs last.
+
+    The cursor is null on the last page. The time is that of the leader.
+    """
+
+    jobs: list[UnfinishedJob]
+    cursor: str | None
+    time_ms: int
 
 
 class QueueChange(Input):

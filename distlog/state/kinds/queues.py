@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from distlog.base.levels import FOLDING_LEVEL, QUEUES_LEVEL
+from distlog.base.levels import FOLDING_LEVEL, ORDERED_QUEUES_LEVEL, QUEUES_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     DistlogError,
@@ -26,7 +26,7 @@ from distlog.state.metadata import queue_metadata
 from distlog.state.moves.queue_cutover import check_change, check_stayed, moving
 from distlog.state.needs import Need
 from distlog.state.queues.rows import ROW, Row, Status, decode_rows
-from distlog.state.queues.settings import DEAD_LETTER_TOPIC
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC, has_order
 from distlog.state.queues.table import (
     POSITION_COUNT_MAX,
     QUEUE_COUNT_MAX,
@@ -41,6 +41,7 @@ from distlog.state.tables import State
 
 QUEUES = Need(QUEUES_LEVEL, "Queues and share groups")
 FOLDING = Need(FOLDING_LEVEL, "Delayed jobs beyond the limit of a queue")
+ORDERING = Need(ORDERED_QUEUES_LEVEL, "Ordered queues")
 # The cursors of a StartQueue replace existing positions.
 FLAG_RESET = 1
 
@@ -81,6 +82,10 @@ CONFIGURE = Codec[ConfigureQueue](
     lambda command: (0, encode_text(command.queue) + encode_configs(command.configs)),
     _decode_configure,
 )
+
+
+def need_of_configure(command: ConfigureQueue) -> Need:
+    return ORDERING if has_order(dict(command.configs)) else QUEUES
 
 
 def check_configure(state: State, command: ConfigureQueue) -> DistlogError | None:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from distlog.state.queues.settings import has_order
 from distlog.state.queues.table import Position, StoredQueue
 from distlog.state.shards.records import (
     DropQueue,
@@ -29,7 +30,10 @@ FROM_BEGINNING = TopicStart()
 
 
 def queue_key(name: str) -> str:
-    """Return the key of a queue's settings and topics.  No client waits for this key."""
+    """Return the key of a queue's settings and topics.
+
+    Clients wait for this key only while the queue is ordered.
+    """
     return f"queue {name}"
 
 
@@ -67,8 +71,11 @@ def put_cursors(
 
 def announce_settings(state: State, name: str) -> None:
     if state.shards.metadata_logs:
-        record = PutQueue(name, tuple(state.queues.by_name[name].configs.items()))
-        state.shards.announce(record, queue_key(name))
+        queue = state.queues.by_name[name]
+        record = PutQueue(name, tuple(queue.configs.items()))
+        # The order must hold for each job that is written after the client has its answer.
+        awaited_by = shards_of(topics_of(state, queue)) if has_order(queue.configs) else ()
+        state.shards.announce(record, queue_key(name), awaited_by=awaited_by)
 
 
 def announce_topics(state: State, name: str, topics: Iterable[Topic]) -> None:

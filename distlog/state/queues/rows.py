@@ -198,6 +198,12 @@ class Rows:
         rows = np.frombuffer(b"".join(pages), COLUMNS, offset=start)
         return rows[: bisect_right(rows["first"], end - 1, key=int)]
 
+    def next_rows(self, first: int, count: int) -> RowArray:
+        """Return a copy of the first rows that end after `first`: about `count` at most."""
+        number, start = self._find(first)
+        pages = self._pages[number : number + 1 + count * ROW.size // PAGE_SIZE_MAX]
+        return np.frombuffer(b"".join(pages), COLUMNS, offset=start)
+
     def pages(self) -> list[bytearray]:
         """Return the encoded rows, in parts.  The caller must not change or keep them."""
         return self._pages

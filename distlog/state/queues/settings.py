@@ -1,6 +1,6 @@
 """The settings of a queue, under the names of Kafka's share groups.
 
-Only the leader parses the settings; applying a command just stores their text.
+Only the leader parses the settings; applying a command stores their text, and reads only `ORDERED`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ EARLIEST = -1
 LATEST = 0
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 COPIES_RECORDS = "errors.deadletterqueue.copy.record.enable"
+ORDERED = "distlog.order.enable"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +48,9 @@ class QueueSettings:
     # Whether members name their locks to a new leader, which then waits for them before it
     # delivers.
     resumes: bool
+    # Whether a record waits until all earlier records with its key are finished.
+    # Older shards omit it.
+    is_ordered: bool = False
 
 
 def _number(low: int, high: int) -> Callable[[str], int]:
@@ -110,7 +114,13 @@ CONFIGS = {
     COPIES_RECORDS: Config("copies_records", "false", _flag),
     "distlog.delays.enable": Config("has_delays", "false", _flag),
     "distlog.resume.enable": Config("resumes", "false", _flag),
+    ORDERED: Config("is_ordered", "false", _flag),
 }
+
+
+def has_order(configs: Mapping[str, str]) -> bool:
+    """Return `QueueSettings.is_ordered`, without parsing the other settings."""
+    return configs.get(ORDERED, "").lower() == "true"
 
 
 def parse_settings(configs: Mapping[str, str]) -> QueueSettings:

@@ -385,6 +385,9 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     ),
     "log.v1.Queues.ListQueues": nothing,
     "log.v1.Queues.DescribeQueue": _queue,
+    "log.v1.Queues.ListJobs": lambda draw: (
+        _queue(draw) | {"count_max": draw.unsigned(200, 32), "cursor": draw.text("1:t:0:0", LONG)}
+    ),
     "log.v1.Queues.ConfigureQueue": lambda draw: (
         _queue(draw) | {"configs": {"share.delivery.count.limit": draw.text("3", LONG)}}
     ),

@@ -7,13 +7,16 @@ from types import SimpleNamespace
 from distlog.celery.bridge.bindings import matches, texts_in
 from distlog.celery.bridge.revocations import STAMP_HEADER, _stamps_of
 from distlog.celery.envelope import Envelope, decode_envelope
+from distlog.cluster.queues.task_names import task_in
 from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field, text_field
 
 
 def celery_parsers():
     envelope = Envelope.of(b"\x80binary")
     envelope.headers = {"id": "a", "at": datetime(2026, 1, 1, tzinfo=UTC), "price": Decimal(1)}
+    task = Envelope("[]", headers={"task": "shop.mail", "id": "a"})
     return [
+        Parser("name of a task", [task.encode()], task_in, (), json_field),
         Parser(
             "message of Celery",
             [envelope.encode()],

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from distlog.cluster import forwarding
+from distlog.cluster.queues.job_list import JobCursor
 from distlog.errors import (
     InvalidRequest,
     NotAuthenticated,
@@ -78,6 +79,13 @@ def reading_parsers() -> list[Parser[Any]]:
             parse_cursor,
             (InvalidRequest,),
             cursor_field,
+        ),
+        Parser(
+            "cursor of a list of jobs",
+            [JobCursor(2, "mail.urgent", 3, 70_000).text()],
+            JobCursor.parse,
+            (InvalidRequest,),
+            text_field(":"),
         ),
         Parser(
             "cursor of a merged page",

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import grpc.aio
+import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming import queue_session
@@ -24,6 +25,9 @@ SETTLE_S = 0.3
 class Leader:
     """Stands for each call of one worker in turn."""
 
+    def __init__(self, **confirmation):
+        self._confirmation = {"lock_ms": 30_000} | confirmation
+
     def begin_call(self):
         self.requests = []
         self.confirms = True
@@ -38,7 +42,7 @@ class Leader:
         request = log_pb2.WorkRequest.FromString(data)
         self.requests.append(request)
         if self.confirms and (request.outcomes or request.renews or request.leaves):
-            self._responses.put_nowait(log_pb2.WorkResponse(confirmation={"lock_ms": 30_000}))
+            self._responses.put_nowait(log_pb2.WorkResponse(confirmation=self._confirmation))
 
     async def read(self):
         return await self._responses.get()
@@ -67,8 +71,8 @@ class Leader:
 
 
 @asynccontextmanager
-async def worker_of(cluster, prefetch):
-    leader = Leader()
+async def worker_of(cluster, prefetch, **confirmation):
+    leader = Leader(**confirmation)
     async with client_of(cluster) as client:
         await client.describe_topic()
         node = await client._routing.leader()
@@ -156,3 +160,51 @@ async def test_new_call_repeats_unconfirmed_outcomes(cluster):
         await leader.break_call()
         assert [each.jobs.offsets for each in leader.requests[0].outcomes] == [[0, 1]]
         assert all(each.is_done for each in confirmations)
+
+
+@pytest.mark.parametrize(
+    ("is_ordered", "lock_ms", "stall_s", "begins", "reconnects"),
+    [
+        (False, 30_000, 20, True, False),
+        (True, 30_000, 1, True, False),
+        (True, 30_000, 3, False, False),
+        (True, 30_000, 20, False, True),
+        (True, 1000, 0.7, False, True),
+    ],
+)
+@pytest.mark.parametrize("has_ticked", [False, True])
+@one_node
+async def test_thawed_worker_begins_no_stale_job_of_an_ordered_queue(
+    cluster, *, is_ordered, lock_ms, stall_s, begins, reconnects, has_ticked
+):
+    async with worker_of(cluster, 5, is_ordered=is_ordered, lock_ms=lock_ms) as (jobs, leader):
+        await leader.send(2)
+        first_call = leader.requests
+        cluster.loop.advance(stall_s)
+        if has_ticked:
+            await asyncio.sleep(0.01)
+        assert (jobs._session.take() is not None) == begins
+        await asyncio.sleep(1)
+        assert (leader.requests is not first_call) == reconnects
+
+
+@one_node
+async def test_idle_worker_drops_the_job_that_came_while_it_was_frozen(cluster):
+    async with worker_of(cluster, 0, is_ordered=True) as (jobs, leader):
+        taking = asyncio.create_task(jobs.take(1, timeout_s=45))
+        await asyncio.sleep(SETTLE_S)
+        cluster.loop.advance(40)
+        await leader.send(1)
+        assert await taking == []
+
+
+@one_node
+async def test_silent_leader_stops_the_prefetched_jobs_of_an_ordered_queue(cluster):
+    async with worker_of(cluster, 5, is_ordered=True) as (jobs, leader):
+        await leader.send(1)
+        await anext(jobs)
+        leader.confirms = False
+        await asyncio.sleep(2)
+        await leader.send(1)
+        assert await jobs.take(1, timeout_s=0.1) == []
+        leader.confirms = True

@@ -1,7 +1,7 @@
 """Running workers of all kinds follow their queue, by example and in seeded schedules."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from itertools import count
 
 import pytest
@@ -228,14 +228,9 @@ class Schedule:
         await shards.restart_all()
         await shards.ready()
 
-    async def run(self):
-        await create(self.shards, (0, 0), configs=[(TRIMS_FINISHED, "true")])
-        async with (
-            asyncio.timeout(300),
-            client_of(self.shards[0], timeout_s=120) as client,
-            asyncio.TaskGroup() as tasks,
-        ):
-            workers = [tasks.create_task(self.work(prefetch=each)) for each in (0, 4)]
+    async def work_through_moves(self, client, **options):
+        async with asyncio.timeout(300), asyncio.TaskGroup() as tasks:
+            workers = [tasks.create_task(self.work(prefetch=each, **options)) for each in (0, 4)]
             producing = tasks.create_task(self.produce(client))
             for _ in range(5):
                 await asyncio.sleep(self.random.uniform(1, 4))
@@ -245,7 +240,11 @@ class Schedule:
             await self.work(until_empty=True)
             for each in workers:
                 each.cancel()
-            await asyncio.wait(workers)
+
+    async def run(self):
+        await create(self.shards, (0, 0), configs=[(TRIMS_FINISHED, "true")])
+        async with client_of(self.shards[0], timeout_s=120) as client:
+            await self.work_through_moves(client)
             assert (await client.redrive_queue("q")).sent_count == len(self.jobs_of(b"bad"))
             assert await drain(client) == self.jobs_of(b"bad")
         expected = Counter((value, 1) for value in self.due_s)
@@ -260,3 +259,49 @@ class Schedule:
 @pytest.mark.seeds(20, sample=1)
 def test_each_attempt_runs_once(seed):
     sharded(lambda shards: Schedule(shards).run(), 3, seed, replicated_log=EAGER)
+
+
+class OrderedSchedule(Schedule):
+    """The same moves and crashes, with an ordered queue."""
+
+    def __init__(self, shards):
+        super().__init__(shards)
+        # By key: the numbers of the written jobs, and the start and the end of each run.
+        self.written = defaultdict(list)
+        self.events = defaultdict(list)
+
+    async def produce(self, client):
+        for number in count():
+            if self.is_over:
+                return
+            key = b"%d" % self.random.randrange(5)
+            await client.produce("jobs", b"%d" % number, key=key)
+            self.written[key].append(number)
+            await asyncio.sleep(self.random.uniform(0, 0.2))
+
+    async def handle(self, job):
+        number = int(job.value)
+        self.events[job.key].append(("begins", number))
+        await asyncio.sleep(self.random.uniform(0, 0.6))
+        self.events[job.key].append(("ends", number))
+        if is_flaky(number) and job.attempt == 1:
+            job.retry(2)
+
+    async def run(self):
+        await create(self.shards, (0, 0))
+        async with client_of(self.shards[0], timeout_s=120) as client:
+            await self.work_through_moves(client, ordered=True)
+        for key, numbers in self.written.items():
+            runs = [each for each in numbers for _ in range(2 if is_flaky(each) else 1)]
+            assert self.events[key] == [
+                (what, each) for each in runs for what in ("begins", "ends")
+            ]
+
+
+def is_flaky(number):
+    return number % 7 == 0
+
+
+@pytest.mark.seeds(20, sample=1)
+def test_each_key_keeps_its_order(seed):
+    sharded(lambda shards: OrderedSchedule(shards).run(), 3, seed, replicated_log=EAGER)

@@ -1,11 +1,22 @@
 """A queue with jobs on a simulated cluster, the calls of its members, and its faults."""
 
+from collections import Counter
+
 from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.records.delays import DELIVER_AT
 from distlog.records.kafka import records_of
 from distlog.records.partitions import TopicPartition
+from distlog.state.commands import ProducerStamp
 from distlog.state.configs import TAKES_DEAD_LETTERS, TopicConfigs
+from distlog.state.queues.settings import ORDERED
 from distlog.state.settings import TopicSettings
+from distlog.state.transaction_commands import (
+    BeginTransaction,
+    EndTransaction,
+    OpenTransactionalProducer,
+    TransactionalProducer,
+)
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.short_journals import LIMITS
@@ -25,6 +36,8 @@ CONFIGS = {
     "distlog.delays.enable": "true",
     "distlog.resume.enable": "true",
 }
+ORDER = {ORDERED: "true"}
+HOUR_MS = 3_600_000
 
 
 class SteadyClockFaults(Faults):
@@ -32,6 +45,32 @@ class SteadyClockFaults(Faults):
 
     def _turn_the_clock(self, machine):
         pass
+
+
+class Transactions:
+    """A Kafka producer that writes jobs in transactions."""
+
+    def __init__(self, producer):
+        self._producer = producer
+        self._sequences = Counter()
+
+    @classmethod
+    async def open(cls, log, producer_id=7, timeout_ms=60_000):
+        name = f"writer {producer_id}"
+        command = OpenTransactionalProducer(TransactionalProducer(name), timeout_ms, producer_id)
+        await log.writes.propose(command)
+        return cls(TransactionalProducer(name, producer_id, 0))
+
+    async def write(self, log, name, keys):
+        """Begin a transaction with one batch."""
+        await log.writes.propose(BeginTransaction(self._producer))
+        stamp = self._producer.producer_id, self._producer.epoch, self._sequences[name]
+        self._sequences[name] += len(keys)
+        records = kafka_block([keyed(key, b"") for key in keys], producer=stamp)
+        await log.writes.propose_append(name, records, ProducerStamp(*stamp, True, True))
+
+    async def end(self, log, *, is_commit):
+        await log.writes.propose(EndTransaction(self._producer, is_commit=is_commit))
 
 
 async def with_jobs(cluster, count, topics=("jobs", "dead")):
@@ -48,6 +87,21 @@ async def with_topic(cluster, **options):
     await log.admin.create_topic("jobs", LIMITS, **options)
     await log.queue_admin.configure("q", CONFIGS)
     return log
+
+
+async def with_order(cluster, keys="", configs=(), **options):
+    log = await with_topic(cluster, **options)
+    await log.queue_admin.configure("q", ORDER | dict(configs))
+    if keys:
+        await put(log, keys)
+    return log
+
+
+def delayed(log, delays_ms, encode=kafka_block):
+    """Return a block of jobs.  Those with a delay of 0 have no header."""
+    now_ms = log.clock.wall_ms()
+    headers = [((DELIVER_AT, b"%d" % (now_ms + each)),) if each else () for each in delays_ms]
+    return encode([keyed(b"k", b"")._replace(headers=each) for each in headers])
 
 
 async def put(log, keys, value=b""):
@@ -81,3 +135,15 @@ async def dead_letters(log):
     batches = await log.reads.read(DEAD, 0, size_max=1 << 20)
     records = [record for batch in batches for record in records_of(batch)]
     return [(each.value, dict(each.headers)["__dlq.errors.message"]) for each in records]
+
+
+def calls_of(monkeypatch, owner, name):
+    calls = []
+    function = getattr(owner, name)
+
+    def counted(*arguments):
+        calls.append(arguments)
+        return function(*arguments)
+
+    monkeypatch.setattr(owner, name, counted)
+    return calls

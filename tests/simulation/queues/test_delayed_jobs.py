@@ -24,8 +24,11 @@ from tests.simulation.queues import small_limits
 from tests.simulation.queues.jobs import (
     CONFIGS,
     EAGER,
+    HOUR_MS,
     JOBS,
     ONE,
+    calls_of,
+    delayed,
     join,
     put,
     settle,
@@ -39,19 +42,10 @@ from tests.support.released import RELEASES
 from tests.support.running import run_by
 from tests.support.stories import THREE, log_of, simulated, wait_for_leader
 
-HOUR_MS = 3_600_000
-
 
 @pytest.fixture
 def small(monkeypatch):
     small_limits.shrink(monkeypatch)
-
-
-def delayed(log, delays_ms, encode=kafka_block):
-    """Return a block of jobs.  Those with a delay of 0 have no header."""
-    now_ms = log.clock.wall_ms()
-    headers = [((DELIVER_AT, b"%d" % (now_ms + each)),) if each else () for each in delays_ms]
-    return encode([keyed(b"k", b"")._replace(headers=each) for each in headers])
 
 
 def checked(log, count, delay_ms=HOUR_MS):
@@ -67,18 +61,6 @@ async def drain(log, member, wait_s):
         await settle(log, member, taken)
         offsets += taken
     return offsets
-
-
-def calls_of(monkeypatch, owner, name):
-    calls = []
-    function = getattr(owner, name)
-
-    def counted(*arguments):
-        calls.append(arguments)
-        return function(*arguments)
-
-    monkeypatch.setattr(owner, name, counted)
-    return calls
 
 
 @pytest.mark.parametrize("is_read", [False, True])

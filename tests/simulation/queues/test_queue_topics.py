@@ -12,13 +12,6 @@ from distlog.errors import DistlogError, StorageFull
 from distlog.records.delays import DELIVER_AT
 from distlog.records.kafka import records_of
 from distlog.records.partitions import TopicPartition
-from distlog.state.commands import ProducerStamp
-from distlog.state.transaction_commands import (
-    BeginTransaction,
-    EndTransaction,
-    OpenTransactionalProducer,
-    TransactionalProducer,
-)
 from distlog.storage.retention import Retention
 from tests.simulation import short_journals
 from tests.simulation.queues.jobs import (
@@ -27,6 +20,7 @@ from tests.simulation.queues.jobs import (
     JOBS,
     ONE,
     TAKES_DEAD,
+    Transactions,
     dead_letters,
     join,
     put,
@@ -56,17 +50,14 @@ async def put_delayed(log, delays_ms):
 @run_by(simulated, ONE)
 async def test_only_committed_jobs_are_delivered(cluster):
     log = await with_topic(cluster)
-    producer = TransactionalProducer("writer", 7, 0)
     await log.queue_admin.configure("q", {"share.isolation.level": "read_committed"})
     member = await join(log)
-    await log.writes.propose(OpenTransactionalProducer(TransactionalProducer("writer"), 60_000, 7))
+    writer = await Transactions.open(log)
     for sequence, expected in enumerate([{1: 1}, {2: 1, 3: 1}]):
-        await log.writes.propose(BeginTransaction(producer))
-        records = kafka_block([keyed(b"t", b"")], producer=(7, 0, sequence))
-        await log.writes.propose_append(JOBS, records, ProducerStamp(7, 0, sequence, True, True))
+        await writer.write(log, JOBS, [b"t"])
         await put(log, "a")
         assert await take(log, member) == {}
-        await log.writes.propose(EndTransaction(producer, is_commit=bool(sequence)))
+        await writer.end(log, is_commit=bool(sequence))
         assert await take(log, member) == expected
         await settle(log, member, expected)
     assert (log.queues.is_empty(member), table_of(log).usage.retry_row_count) == (True, 0)

@@ -1,6 +1,6 @@
 """Queues with real processes, while workers and leaders are killed.
 
-Each job ends accepted, or as exactly one dead letter.
+Each job ends accepted, or as exactly one dead letter.  An ordered queue keeps each key's order.
 """
 
 from __future__ import annotations
@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -18,10 +19,11 @@ from distlog.client.consuming import queue_session
 from distlog.testing import cluster
 from tests.support.paths import ROOT
 from tests.support.process_cluster import until
-from tests.system.queues import queue_worker
+from tests.system.queues import ordered_worker, queue_worker
 from tests.system.queues.queue_worker import always_fails
 
 END_TIMEOUT_S = 120
+KEY_COUNT = 20
 # A worker that ran a job later than this after its confirmed accept cannot have fetched it ahead.
 FETCHED_AHEAD_S = 2.0
 
@@ -81,6 +83,51 @@ def test_each_job_ends_once(request: pytest.FixtureRequest, tmp_path: Path) -> N
     repeated = sum(count > 1 for number, count in runs.items() if not always_fails(number))
     assert repeated or not is_full, "no kill has hit a job"
     print(f"{job_count} jobs, {len(letters)} dead letters, {repeated} other jobs ran again")
+
+
+@pytest.mark.quick
+@pytest.mark.torture
+@pytest.mark.timeout(400)
+def test_each_key_keeps_its_order(request, tmp_path):
+    step_count, kill_count = (1000, 8) if request.config.getoption("--full-counts") else (60, 2)
+    notes = tmp_path / "notes"
+    with cluster(3) as nodes, SyncClient(nodes.address) as log:
+
+        def start(*end):
+            command = [sys.executable, "-m", ordered_worker.__name__, nodes.address, str(notes)]
+            return subprocess.Popen([*command, *end], cwd=ROOT)
+
+        log.create_topic("jobs", partition_count=2)
+        with log.producer("jobs") as producer:
+            for step in range(step_count):
+                for key in range(KEY_COUNT):
+                    producer.produce(b"%d" % step, key=b"%d" % key)
+        workers = [start(), start()]
+        try:
+            for number in range(kill_count):
+                wait_for_runs(notes, (number + 0.5) / (kill_count + 1) * step_count * KEY_COUNT)
+                if number % 2:
+                    leader = nodes.leader
+                    nodes.kill(leader)
+                    nodes.restart(leader)
+                else:
+                    workers[0].kill()
+                    workers[0].wait()
+                    workers = [workers[1], start()]
+            workers.append(start("until empty"))
+            assert workers[-1].wait(END_TIMEOUT_S) == 0
+            assert [each.poll() for each in workers[:-1]] == [None, None]
+        finally:
+            for each in workers:
+                each.kill()
+                each.wait()
+        assert list(log.consume("jobs.dead", end="latest")) == []
+    steps = defaultdict(list)
+    for _, key, step in map(str.split, notes.read_text().splitlines()):
+        steps[key].append(int(step))
+    # A job may run again, but not after its successor.
+    orders = [[step for step, _ in groupby(each)] for each in steps.values()]
+    assert orders == [list(range(step_count))] * KEY_COUNT
 
 
 def wait_for_runs(notes: Path, count: float) -> None:

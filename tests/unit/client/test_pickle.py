@@ -73,8 +73,10 @@ def test_results_of_calls_survive(log: SyncClient) -> None:
         log.transaction() as transaction,
     ):
         transaction.produce("t", b"b")
-        next(iter(jobs)).accept().wait()
-        results = [next(records), log.describe_group("g"), log.describe_queue("q")]
+        job = next(iter(jobs))
+        results = [log.list_jobs("q")]
+        job.accept().wait()
+        results += [next(records), log.describe_group("g"), log.describe_queue("q")]
     results += [
         transaction.offsets,
         log.reset_group("g", "earliest"),
@@ -87,7 +89,8 @@ def test_results_of_calls_survive(log: SyncClient) -> None:
         log.node_status(log.servers()[0].address),
         log.membership(log.servers()[0].address),
     ]
-    results += [getattr(log, name)() for name in dir(log) if name.startswith("list_")]
+    lists = [name for name in dir(log) if name.startswith("list_") and name != "list_jobs"]
+    results += [getattr(log, name)() for name in lists]
     for result in results:
         assert copied(result) == result
 

@@ -202,7 +202,7 @@ async def test_transaction_needs_both_rights_on_a_topic_that_it_reads_and_writes
 async def test_lists_show_what_the_caller_may_describe(ports: Ports) -> None:
     for call in CALLS:
         # The group is no queue: test_queue_rights.py has these calls.
-        if call.method in ("ListQueues", "DescribeQueue"):
+        if call.method in ("ListQueues", "DescribeQueue", "ListJobs"):
             continue
         if call.lists and On.LISTED_TOPIC in call.operation.rights:
             texts = []

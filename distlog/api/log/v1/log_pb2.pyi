@@ -1955,16 +1955,18 @@ class WorkResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[PartitionJobs, _Mapping]]] = ..., confirmation: _Optional[_Union[WorkConfirmation, _Mapping]] = ..., is_empty: _Optional[bool] = ..., has_jobs: _Optional[bool] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WorkConfirmation(_message.Message):
-    __slots__ = ("lost", "lock_ms", "warning", "shards")
+    __slots__ = ("lost", "lock_ms", "warning", "shards", "is_ordered")
     LOST_FIELD_NUMBER: _ClassVar[int]
     LOCK_MS_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
+    IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
     lost: _containers.RepeatedCompositeFieldContainer[JobIds]
     lock_ms: int
     warning: str
     shards: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, lost: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., lock_ms: _Optional[int] = ..., warning: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
+    is_ordered: bool
+    def __init__(self, lost: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., lock_ms: _Optional[int] = ..., warning: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., is_ordered: _Optional[bool] = ...) -> None: ...
 
 class PartitionJobs(_message.Message):
     __slots__ = ("topic", "partition", "partition_id", "jobs")
@@ -2053,7 +2055,7 @@ class ListQueuesResponse(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueueSummary, _Mapping]]] = ...) -> None: ...
 
 class QueueSummary(_message.Message):
-    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy")
+    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy", "is_ordered", "blocked_count")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     WORKER_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -2068,6 +2070,8 @@ class QueueSummary(_message.Message):
     UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_RISK_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTER_REMEDY_FIELD_NUMBER: _ClassVar[int]
+    IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
     name: str
     topics: _containers.RepeatedScalarFieldContainer[str]
     worker_count: int
@@ -2082,7 +2086,9 @@ class QueueSummary(_message.Message):
     unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
     dead_letter_risk: str
     dead_letter_remedy: str
-    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ...) -> None: ...
+    is_ordered: bool
+    blocked_count: int
+    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ..., is_ordered: _Optional[bool] = ..., blocked_count: _Optional[int] = ...) -> None: ...
 
 class DescribeQueueRequest(_message.Message):
     __slots__ = ("group",)
@@ -2122,7 +2128,7 @@ class QueueMember(_message.Message):
     def __init__(self, member_id: _Optional[str] = ..., client_id: _Optional[str] = ..., host: _Optional[str] = ..., locked_count: _Optional[int] = ...) -> None: ...
 
 class QueuePartition(_message.Message):
-    __slots__ = ("topic", "partition", "start_offset", "end_offset", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms")
+    __slots__ = ("topic", "partition", "start_offset", "end_offset", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "blocked_count")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -2132,6 +2138,7 @@ class QueuePartition(_message.Message):
     DELAYED_COUNT_FIELD_NUMBER: _ClassVar[int]
     DEAD_COUNT_FIELD_NUMBER: _ClassVar[int]
     OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start_offset: int
@@ -2141,7 +2148,54 @@ class QueuePartition(_message.Message):
     delayed_count: int
     dead_count: int
     oldest_age_ms: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ...) -> None: ...
+    blocked_count: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., blocked_count: _Optional[int] = ...) -> None: ...
+
+class ListJobsRequest(_message.Message):
+    __slots__ = ("group", "count_max", "cursor")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    count_max: int
+    cursor: str
+    def __init__(self, group: _Optional[str] = ..., count_max: _Optional[int] = ..., cursor: _Optional[str] = ...) -> None: ...
+
+class ListJobsResponse(_message.Message):
+    __slots__ = ("jobs", "cursor", "time_ms")
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedCompositeFieldContainer[UnfinishedJob]
+    cursor: str
+    time_ms: int
+    def __init__(self, jobs: _Optional[_Iterable[_Union[UnfinishedJob, _Mapping]]] = ..., cursor: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
+
+class UnfinishedJob(_message.Message):
+    __slots__ = ("topic", "partition", "offset", "state", "attempt_count", "due_ms", "member_id", "error", "blocked_count", "task_name", "task_id")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DUE_MS_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    TASK_NAME_FIELD_NUMBER: _ClassVar[int]
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    offset: int
+    state: str
+    attempt_count: int
+    due_ms: int
+    member_id: str
+    error: str
+    blocked_count: int
+    task_name: str
+    task_id: str
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., state: _Optional[str] = ..., attempt_count: _Optional[int] = ..., due_ms: _Optional[int] = ..., member_id: _Optional[str] = ..., error: _Optional[str] = ..., blocked_count: _Optional[int] = ..., task_name: _Optional[str] = ..., task_id: _Optional[str] = ...) -> None: ...
 
 class ConfigureQueueRequest(_message.Message):
     __slots__ = ("group", "configs")

@@ -2944,6 +2944,11 @@ class QueuesStub:
                 request_serializer=log_dot_v1_dot_log__pb2.DescribeQueueRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.DescribeQueueResponse.FromString,
                 _registered_method=True)
+        self.ListJobs = channel.unary_unary(
+                '/log.v1.Queues/ListJobs',
+                request_serializer=log_dot_v1_dot_log__pb2.ListJobsRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ListJobsResponse.FromString,
+                _registered_method=True)
         self.ConfigureQueue = channel.unary_unary(
                 '/log.v1.Queues/ConfigureQueue',
                 request_serializer=log_dot_v1_dot_log__pb2.ConfigureQueueRequest.SerializeToString,
@@ -3021,6 +3026,14 @@ class QueuesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListJobs(self, request, context):
+        """Returns a page of the unfinished jobs of a queue: those that are running, retried or delayed,
+        and those that block a key. It lists only the topics that the caller may consume.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ConfigureQueue(self, request, context):
         """Creates a queue unless it exists, and changes the given settings.
         """
@@ -3079,6 +3092,11 @@ def add_QueuesServicer_to_server(servicer, server):
                     servicer.DescribeQueue,
                     request_deserializer=log_dot_v1_dot_log__pb2.DescribeQueueRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.DescribeQueueResponse.SerializeToString,
+            ),
+            'ListJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListJobs,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ListJobsRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ListJobsResponse.SerializeToString,
             ),
             'ConfigureQueue': grpc.unary_unary_rpc_method_handler(
                     servicer.ConfigureQueue,
@@ -3243,6 +3261,33 @@ class Queues:
             '/log.v1.Queues/DescribeQueue',
             log_dot_v1_dot_log__pb2.DescribeQueueRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.DescribeQueueResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Queues/ListJobs',
+            log_dot_v1_dot_log__pb2.ListJobsRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ListJobsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -27,6 +27,7 @@ class QueueRoutes:
             Route("GET", "/v1/queues/{group}", self.describe_queue),
             Route("PATCH", "/v1/queues/{group}", self.configure_queue, 204),
             Route("DELETE", "/v1/queues/{group}", self.delete_queue, 204),
+            Route("GET", "/v1/queues/{group}/jobs", self.list_jobs),
             Route("POST", "/v1/queues/{group}/take", self.take_jobs),
             Route("POST", "/v1/queues/{group}/settle", self.settle_jobs, 204),
             Route("POST", "/v1/queues/{group}/redrive", self.redrive_queue),
@@ -63,6 +64,16 @@ class QueueRoutes:
                 for each in found.partitions
             ],
         )
+
+    async def list_jobs(self, call: Call, group: str, query: schemas.JobsQuery) -> schemas.JobPage:
+        """List the jobs that are running, retried or delayed, or that block a key.
+
+        Repeat the request with the cursor of the response until that is null.
+        """
+        request = log_pb2.ListJobsRequest(group=group, count_max=query.limit, cursor=query.cursor)
+        page = await self._gateway.call(call.caller, request)
+        jobs = [_shown(schemas.UnfinishedJob, each, offset=str(each.offset)) for each in page.jobs]
+        return schemas.JobPage(jobs, page.cursor or None, page.time_ms)
 
     async def configure_queue(self, call: Call, group: str, body: schemas.QueueChange) -> None:
         """Create a queue unless it exists, and change the named settings."""

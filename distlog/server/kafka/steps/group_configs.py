@@ -30,7 +30,7 @@ from distlog.state.commands import ConfigureGroup, ConfigureQueue
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.timing import KEEP, GroupTiming, TimingTable
 from distlog.state.kinds.groups import TIMINGS
-from distlog.state.kinds.queues import QUEUES
+from distlog.state.kinds.queues import need_of_configure
 from distlog.state.metadata.queue_metadata import queue_key
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
 
@@ -165,6 +165,7 @@ async def _queue_command(
     context: KafkaContext, access: Access | None, name: str, configs: dict[str, str]
 ) -> ConfigureQueue | None:
     queues = context.log.queue_admin
+    await context.log.queues_across_shards.check_order(name, configs)
     try:
         if access is not None and (topic := configs.get(DEAD_LETTER_TOPIC)):
             access.check(topic)
@@ -175,7 +176,7 @@ async def _queue_command(
     if queues.configs(name) is None and not any(configs.values()):
         # Resetting settings to their defaults must not create a queue.
         return None
-    await require_level(context, QUEUES)
+    await require_level(context, need_of_configure(command))
     return command
 
 

@@ -41,6 +41,37 @@ def test_life_of_a_queue(distlog, capsys):
     assert "there is no queue" in said("queue", "describe", name, code=1)
 
 
+def test_jobs_show_their_errors_as_text(distlog, capsys):
+    def said(*arguments):
+        assert main(["queue", *arguments, "--server", distlog.address]) == 0
+        return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+
+    topic = distlog.topic
+    error = "smtp is \x1b[2Jdown\nthe traceback"
+    with SyncClient(distlog.address) as log, log.queue(topic, group=topic, ordered=True) as jobs:
+        assert said("jobs", topic) == ["no job is running, retried or delayed"]
+        for key in (b"a", b"a", b"b"):
+            log.produce(topic, b"", key=key)
+        next(jobs).retry(600, error).wait()
+        next(jobs)
+        assert said("jobs", topic, "--limit", "1") == [
+            "TOPIC PARTITION OFFSET STATE ATTEMPTS BLOCKS DUE ERROR",
+            f"{topic} 0 0 retried 1 1 in 10 minutes smtp is ?[2Jdown",
+            "",
+            f"there are more jobs: add --cursor 1:{topic}:0:2",
+        ]
+        (worker,) = log.describe_queue(topic).workers
+        assert said("jobs", topic, "--cursor", f"1:{topic}:0:2") == [
+            "TOPIC PARTITION OFFSET STATE ATTEMPTS WORKER",
+            f"{topic} 0 2 running 1 {worker.member_id}",
+        ]
+        assert json.loads("".join(said("jobs", topic, "--json")))["jobs"][0]["error"] == error
+        heading, counts = said("describe", topic)[3:5]
+        assert (heading.split()[-1], counts.split()[-1]) == ("BLOCKED", "1")
+    # Other tests expect a healthy node.
+    said("delete", topic)
+
+
 def test_older_leader_needs_an_upgrade(distlog, monkeypatch):
     def stub(channel):
         return SimpleNamespace(

@@ -138,6 +138,7 @@ TakeJobs group:mail             - - - - - - +
 SettleJobs group:mail           - - - - - - +
 ListQueues                      + + + + + + +
 DescribeQueue group:mail        - - - - + - +
+ListJobs group:mail             - - - - - - +
 ConfigureQueue group:mail       - - - - - - +
 ResetQueue group:mail           - - - - - - +
 DeleteQueue group:mail          - - - - - - +
@@ -268,6 +269,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     ),
     "ListQueues": lambda group: log_pb2.ListQueuesRequest(),
     "DescribeQueue": lambda group: log_pb2.DescribeQueueRequest(group=named(group)),
+    "ListJobs": lambda group: log_pb2.ListJobsRequest(group=named(group)),
     "ConfigureQueue": lambda group: log_pb2.ConfigureQueueRequest(group=named(group)),
     "ResetQueue": lambda group: log_pb2.ResetOffsetsRequest(group=named(group), earliest=True),
     "DeleteQueue": lambda group: log_pb2.DeleteQueueRequest(group=named(group)),

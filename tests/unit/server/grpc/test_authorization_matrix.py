@@ -34,7 +34,7 @@ ACTIONS = {
     ),
     "consume": (
         "Consume ConsumeStream ConsumeRecords ConsumeBatch AttendGroup LeaveGroup CommitOffsets "
-        "Work TakeJobs SettleJobs"
+        "Work TakeJobs SettleJobs ListJobs"
     ),
     "describe": (
         "OffsetForTime DescribeTopic WatchTopic "

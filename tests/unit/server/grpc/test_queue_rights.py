@@ -53,3 +53,28 @@ async def test_hidden_topics_are_checked():
             assert isinstance(await ask("keeper", redrive), NotAuthorized)
         allow(*rights)
         assert (await ask("keeper", redrive)).sent_count == 1
+
+
+async def test_jobs_are_listed_only_for_consumers_of_their_topics():
+    async with secured(RULES) as server:
+
+        async def ask(subject, request):
+            method = type(request).__name__.removesuffix("Request")
+            return await outcome(server.channel(subject), method, "", request)
+
+        async def listed(*rights):
+            server.node.put_rules([RULES[0], *(Permission("keeper", *each) for each in rights)])
+            answer = await ask("keeper", log_pb2.ListJobsRequest(group="q"))
+            if isinstance(answer, NotAuthorized):
+                return answer.resource
+            return [each.topic for each in answer.jobs]
+
+        await ask("root", log_pb2.ConfigureQueueRequest(group="q"))
+        for topic in ("bills", "mail"):
+            await ask("root", log_pb2.CreateTopicRequest(topic=topic))
+            await ask("root", log_pb2.ProduceRequest(topic=topic, record=b"secret"))
+            await ask("root", log_pb2.TakeJobsRequest(group="q", topic=topic, count_max=1))
+        assert await listed(("group:q", "describe"), ("topic:*", "consume")) == "group:q"
+        assert await listed(("group:q", "*"), ("*", "describe")) == "topic:*"
+        assert await listed(("group:q", "consume"), ("mail", "consume")) == ["mail"]
+        assert await listed(("group:q", "consume"), ("*", "consume")) == ["bills", "mail"]
