@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from collections.abc import AsyncIterator
@@ -10,8 +11,13 @@ from contextlib import asynccontextmanager
 import pytest
 from playwright.async_api import async_playwright, expect
 
+from distlog.client import Client
+from tests.support.process_cluster import ProcessCluster
+
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 TIMEOUT_MS = 30_000
+# `at_follower` fails if this text has become markup.
+HTML = '<img src=x onerror="alert(1)"><b id=injected>'
 QUIET = (
     "--disable-gpu",
     "--disable-quic",
@@ -57,6 +63,20 @@ async def console(url: str, **options) -> AsyncIterator:
         finally:
             await browser.close()
     assert faults == []
+
+
+def at_follower(cluster: ProcessCluster, story, **options) -> None:
+    async def run() -> None:
+        cluster.serve_console()
+        cluster.serve_kafka()
+        cluster.start()
+        leader = await cluster.leader()
+        url = next(node.console_url for node in cluster if node.node_id != leader)
+        async with Client(cluster.addresses) as client, console(url, **options) as page:
+            await story(page, client)
+            assert await page.locator("#injected, img[src=x]").count() == 0
+
+    asyncio.run(run())
 
 
 async def press(place, name: str) -> None:

@@ -10,29 +10,22 @@ from urllib.parse import quote
 from confluent_kafka import Producer
 from playwright.async_api import expect
 
-from distlog.client import Client, Rule
-from tests.page.browser import console, fill_in, follow, needs_chromium, press, shows
+from distlog.client import Rule
+from tests.page.browser import (
+    HTML,
+    at_follower,
+    fill_in,
+    follow,
+    needs_chromium,
+    press,
+    shows,
+)
 from tests.support.issuer import running_issuer
-from tests.support.process_cluster import NODE_IDS, ProcessCluster
+from tests.support.process_cluster import NODE_IDS
 
 pytestmark = needs_chromium
 
-HTML = '<img src=x onerror="alert(1)"><b id=injected>'
 GROUP = f"a/b?{HTML}"
-
-
-def at_follower(cluster: ProcessCluster, story, **options) -> None:
-    async def run() -> None:
-        cluster.serve_console()
-        cluster.serve_kafka()
-        cluster.start()
-        leader = await cluster.leader()
-        url = next(node.console_url for node in cluster if node.node_id != leader)
-        async with Client(cluster.addresses) as client, console(url, **options) as page:
-            await story(page, client)
-            assert await page.locator("#injected, img[src=x]").count() == 0
-
-    asyncio.run(run())
 
 
 async def write(client, topic: str, partition: int, values: list[str]) -> None:

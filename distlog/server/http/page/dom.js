@@ -68,6 +68,8 @@ export function patch(parent, ...children) {
 
 /** @param {Element} old @param {Element} next */
 function patchElement(old, next) {
+  // The user has opened or closed it.
+  if (old instanceof HTMLDetailsElement) next.toggleAttribute("open", old.open);
   for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   for (const name of HANDLERS) Reflect.set(old, name, Reflect.get(next, name));

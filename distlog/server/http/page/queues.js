@@ -1,9 +1,10 @@
-// Queues: the list, and one queue with its partitions, workers and settings.
+// Queues: the list, and one queue with its jobs, partitions, workers and settings.
 
 import { get, send, url } from "./api.js";
 import { h } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { some } from "./groups.js";
+import { DEAD_LETTER_TOPIC, jobLoader, jobSection, letterSection } from "./jobs.js";
 import {
   ask,
   badge,
@@ -24,9 +25,8 @@ import {
 import { outageNotice } from "./shards.js";
 
 /** @typedef {import("./api.js").Got<"/v1/queues/{group}">} Queue */
-/** @typedef {Pick<Queue, "waiting_count" | "locked_count" | "delayed_count" | "dead_count" | "oldest_age_ms">} Counts */
+/** @typedef {Pick<Queue, "waiting_count" | "locked_count" | "delayed_count" | "dead_count" | "blocked_count" | "oldest_age_ms">} Counts */
 
-const DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name";
 /** @type {Record<string, (of: Counts) => import("./dom.js").Child>} */
 const COUNTS = {
   "#Waiting": (of) => count(of.waiting_count),
@@ -35,6 +35,8 @@ const COUNTS = {
   "#Dead": (of) => count(of.dead_count),
   "#Oldest": (of) => (of.waiting_count || of.locked_count ? duration(of.oldest_age_ms) : muted("–")),
 };
+/** @type {typeof COUNTS} */
+const ORDERED_COUNTS = { ...COUNTS, "#Blocked": (of) => count(of.blocked_count) };
 
 /** @param {string} topic */
 const topicLink = (topic) => h("a", { href: url("/topics/{topic}", { topic }) }, topic);
@@ -50,9 +52,10 @@ export function queuesView({ root, signal }) {
       const rows = table(filtered(queues), {
         Name: (each) => [
           h("a", { href: url("/queues/{group}", { group: each.name }) }, each.name),
+          each.is_ordered && [" ", badge("ordered")],
           (!!each.problem || each.fullness >= 1) && [" ", badge("stuck", "error")],
         ],
-        ...COUNTS,
+        ...(queues.some((each) => each.is_ordered) ? ORDERED_COUNTS : COUNTS),
         "#Workers": (each) => count(each.worker_count),
         Topics: (each) => some(each.topics),
       });
@@ -69,8 +72,22 @@ export function queuesView({ root, signal }) {
 }
 
 /** @param {import("./parts.js").Place} place */
-export function queueView({ root, name, rights, signal }) {
-  const state = live(signal, () => get("/v1/queues/{group}", { group: name }, signal), drawQueue);
+export function queueView({ root, name, query, rights, signal }) {
+  const cursor = query.get("cursor");
+  const loadJobs = jobLoader(name, cursor, signal);
+  const state = live(
+    signal,
+    async () => {
+      const queue = await get("/v1/queues/{group}", { group: name }, signal);
+      return { queue, ...(await loadJobs(queue)) };
+    },
+    ({ queue, jobs, letters }) => [
+      h("div", { class: "stack" }, notices(queue), totals(queue)),
+      jobSection(jobs, cursor),
+      !!queue.configs[DEAD_LETTER_TOPIC] && letterSection(letters, queue),
+      ...details(queue),
+    ],
+  );
   root.append(
     heading(
       name,
@@ -82,20 +99,37 @@ export function queueView({ root, name, rights, signal }) {
 }
 
 /** @param {Queue} queue */
-function drawQueue(queue) {
-  const deadLetters = queue.configs[DEAD_LETTER_TOPIC];
+function notices(queue) {
+  const whyHeld = queue.is_ordered ? "The queue is held up" : "Dead letters cannot be written, so their jobs stay unfinished";
+  const whyFull = queue.is_ordered
+    ? "The queue reads no further in a partition, because too many jobs are blocked, retried or delayed. New keys wait."
+    : "The queue hands out no new jobs, because too many wait for a retry.";
   return [
-    !!queue.problem && problem(`Dead letters cannot be written, so their jobs stay unfinished: ${queue.problem}`),
-    queue.fullness >= 1 && problem("The queue hands out no new jobs, because too many wait for a retry."),
+    !!queue.problem && problem(`${whyHeld}: ${queue.problem}`),
+    queue.fullness >= 1 && problem(whyFull),
     queue.delay_fullness >= 1 &&
       problem("The queue is at its limit of delayed jobs. New ones are refused, and those of Kafka's producers may come late."),
-    stats({
-      ...Object.fromEntries(Object.entries(COUNTS).map(([title, cell]) => [title.slice(1), cell(queue)])),
-      "Dead letters": deadLetters ? topicLink(deadLetters) : "discarded",
-    }),
+  ];
+}
+
+/** @param {Queue} queue */
+const countsOf = (queue) => (queue.is_ordered ? ORDERED_COUNTS : COUNTS);
+
+/** @param {Queue} queue */
+function totals(queue) {
+  const deadLetters = queue.configs[DEAD_LETTER_TOPIC];
+  return stats({
+    ...Object.fromEntries(Object.entries(countsOf(queue)).map(([title, cell]) => [title.slice(1), cell(queue)])),
+    "Dead letters": deadLetters ? topicLink(deadLetters) : "discarded",
+  });
+}
+
+/** @param {Queue} queue */
+function details(queue) {
+  return [
     section(
       "Partitions",
-      table(queue.partitions, { Topic: (each) => topicLink(each.topic), "#Partition": (each) => each.partition, ...COUNTS }),
+      table(queue.partitions, { Topic: (each) => topicLink(each.topic), "#Partition": (each) => each.partition, ...countsOf(queue) }),
     ),
     section(
       "Workers",
@@ -112,8 +146,10 @@ function drawQueue(queue) {
             "workers",
           ),
     ),
-    section(
-      "Settings",
+    h(
+      "details",
+      { class: "folded" },
+      h("summary", {}, h("h2", {}, "Settings")),
       table(
         Object.entries(queue.configs),
         { Name: ([name]) => h("code", {}, name), Value: ([, value]) => value || muted("–") },

@@ -1,0 +1,133 @@
+// The unfinished jobs and the latest dead letters of a queue, with their errors.
+
+import { Failure, get, readMerged, url } from "./api.js";
+import { h } from "./dom.js";
+import { count, duration, time } from "./format.js";
+import { badge, muted, needs, pager, problem, section, table, withQuery } from "./parts.js";
+
+/** @typedef {import("./api.js").Got<"/v1/queues/{group}">} Queue */
+/** @typedef {import("./api.js").Got<"/v1/queues/{group}/jobs">} JobPage */
+/** @typedef {JobPage["jobs"][number]} Job */
+/** @typedef {import("./format.js").LogRecord} LogRecord */
+
+export const DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name";
+const LETTER_HEADER = "__dlq.errors.";
+const JOB_COUNT = 20;
+const LETTER_COUNT = 10;
+// Enough for the longest reason.
+const LETTER_SIZE = 16 * 1024;
+/** @type {Record<string, "accent" | "warning" | "error">} */
+const TONES = { running: "accent", retried: "warning", failed: "error" };
+
+/**
+ * Return a function that loads the jobs and the dead letters.  Each has its own rights, and may be an error.
+ * @param {string} name @param {string | null} cursor @param {AbortSignal} signal
+ */
+export function jobLoader(name, cursor, signal) {
+  const loadJobs = untilDenied(() => get("/v1/queues/{group}/jobs", { group: name, limit: JOB_COUNT, cursor }, signal));
+  const loadLetters = letterLoader(signal);
+  return async (/** @type {Queue} */ queue) => {
+    const [jobs, letters] = await Promise.all([loadJobs(queue), loadLetters(queue)]);
+    return { jobs, letters };
+  };
+}
+
+/** A search for the letters is costly, so it runs only when their number has changed. @param {AbortSignal} signal */
+function letterLoader(signal) {
+  let loaded = { stamp: "", records: /** @type {LogRecord[]} */ ([]) };
+  return untilDenied(async ({ name, configs, dead_count }) => {
+    const topic = configs[DEAD_LETTER_TOPIC];
+    if (!topic || !dead_count) return [];
+    const stamp = `${topic} ${dead_count}`;
+    if (stamp !== loaded.stamp) {
+      // Older letters have been sent back.
+      const limit = Math.min(dead_count, LETTER_COUNT);
+      const own = { header: `${LETTER_HEADER}group`, header_value: name };
+      const { records } = await readMerged({ topic, order: "newest", limit, size_max: LETTER_SIZE, ...own }, signal);
+      loaded = { stamp, records };
+    }
+    return loaded.records;
+  });
+}
+
+/**
+ * Return errors instead of throwing them.  After a denial, make no request: each would add a line to the audit log.
+ * @template T @param {(queue: Queue) => Promise<T>} load @returns {(queue: Queue) => Promise<T | Error>}
+ */
+function untilDenied(load) {
+  /** @type {Error | null} */
+  let denial = null;
+  return async (queue) =>
+    denial ??
+    load(queue).catch((/** @type {Error} */ error) => {
+      if (isDenial(error)) denial = error;
+      return error;
+    });
+}
+
+/** @param {Error} error */
+const isDenial = (error) => error instanceof Failure && error.reason === "NOT_AUTHORIZED";
+
+/** @param {JobPage | Error} page @param {string | null} cursor */
+export function jobSection(page, cursor) {
+  if (page instanceof Error) return section("Jobs", isDenial(page) ? needs("consume", "the queue and its topics") : problem(page));
+  const links = { First: !!cursor && withQuery({ cursor: null }), Next: !!page.cursor && withQuery({ cursor: page.cursor }) };
+  return section(
+    "Jobs",
+    page.jobs.length ? table(page.jobs, jobColumns(page), "jobs") : muted("No job is running, retried or delayed."),
+    !!(cursor || page.cursor) && pager("Jobs that have failed come first, and delayed jobs last.", links, "jobs"),
+  );
+}
+
+/** @param {JobPage} page @returns {Record<string, (job: Job) => import("./dom.js").Child>} */
+function jobColumns({ jobs, time_ms }) {
+  const due = (/** @type {Job} */ { due_ms }) =>
+    due_ms > time_ms ? h("span", { title: time(due_ms) }, `in ${duration(due_ms - time_ms)}`) : "now";
+  const task = (/** @type {Job} */ job) => [job.task_name, h("br"), h("code", {}, job.task_id)];
+  return {
+    Job: (job) => recordLink(job.topic, job.partition, job.offset),
+    ...(jobs.some((job) => job.task_name) && { Task: task }),
+    State: (job) => badge(job.state, TONES[job.state]),
+    "#Attempts": (job) => count(job.attempt_count),
+    ...(jobs.some((job) => job.blocked_count) && { "#Blocks": (job) => count(job.blocked_count) }),
+    "Due or worker": (job) => (job.member_id ? h("code", {}, job.member_id) : due(job)),
+    "Last error": (job) => errorText(job.error),
+  };
+}
+
+/** @param {LogRecord[] | Error} letters @param {Queue} queue */
+export function letterSection(letters, queue) {
+  const topic = queue.configs[DEAD_LETTER_TOPIC];
+  const title = "Latest dead letters";
+  if (letters instanceof Error) return section(title, isDenial(letters) ? needs("consume", `the topic ${topic}`) : problem(letters));
+  if (!letters.length) return section(title, muted(queue.dead_count ? `None is among the newest records of ${topic}.` : "There are none."));
+  /** @param {LogRecord} letter @param {string} name */
+  const fact = (letter, name) => letter.headers.findLast((each) => each.name === LETTER_HEADER + name)?.value?.text ?? "";
+  return section(
+    title,
+    table(
+      letters,
+      {
+        Letter: (letter) => recordLink(topic, letter.partition, letter.offset),
+        Time: (letter) => muted(time(letter.timestamp_ms)),
+        "#Attempts": (letter) => fact(letter, "delivery.count"),
+        Reason: (letter) => errorText(fact(letter, "message")),
+      },
+      "letters",
+    ),
+  );
+}
+
+/** @param {string} topic @param {number} partition @param {string} offset */
+function recordLink(topic, partition, offset) {
+  const href = url("/topics/{topic}", { topic, partition, offset, open: 1 });
+  return h("a", { href, title: `Partition ${partition}, offset ${count(offset)}` }, `${topic} · ${partition} · ${count(offset)}`);
+}
+
+/** Show the first line of an error, which opens to the whole text. @param {string} error */
+function errorText(error) {
+  const text = error.trim();
+  if (!text) return muted("–");
+  const [firstLine] = text.split("\n", 1);
+  return h("details", { class: "error-text" }, h("summary", {}, firstLine), h("pre", { tabindex: 0 }, text));
+}

@@ -1,0 +1,78 @@
+"""An operator finds out why jobs fail, in a real browser."""
+
+from playwright.async_api import expect
+
+from distlog.client import Rule
+from tests.page.browser import HTML, at_follower, follow, needs_chromium, shows
+
+pytestmark = needs_chromium
+
+
+async def fail_some(client, delayed_count=0):
+    """Leave a queue with a retried job that blocks two others, a dead letter, and delayed jobs."""
+    await client.create_topic("mail")
+    for key, value in ("ann", "first"), ("ann", "second"), ("ann", "third"), ("bob", "nobody"):
+        await client.produce("mail", value.encode(), key=key.encode())
+    async with client.queue("mail", group="senders", ordered=True) as jobs:
+        await (await anext(jobs)).retry(600, f"smtp is down {HTML}\nthe second line")
+        await (await anext(jobs)).reject(f"no address {HTML}")
+    for _ in range(delayed_count):
+        await client.produce("mail", b"later", delay_s=3600)
+
+
+def section(page, title):
+    return page.locator("section").filter(has=page.get_by_role("heading", name=title, exact=True))
+
+
+def test_queue_shows_why_its_jobs_fail(make_cluster):
+    async def story(page, client):
+        await fail_some(client, delayed_count=21)
+        await page.goto("/queues")
+        await follow(page, "senders")
+        jobs = section(page, "Jobs").locator("tbody tr")
+        await expect(jobs.first.locator("td")).to_contain_text(
+            ["mail · 0 · 0", "retried", "1", "2", "min", f"smtp is down {HTML}"]
+        )
+        await expect(section(page, "Latest dead letters")).to_contain_text(f"no address {HTML}")
+
+        folded = jobs.first.locator("pre"), page.get_by_text("distlog.order.enable")
+        for each in folded:
+            await expect(each).to_be_hidden()
+        await jobs.first.locator("summary").click()
+        await page.get_by_role("heading", name="Settings").click()
+        # A refresh closes neither.
+        await client.produce("mail", b"later", delay_s=3600)
+        await expect(page.locator(".stats dd").nth(2)).to_have_text("23")
+        for each in folded:
+            await expect(each).to_be_visible()
+        await expect(folded[0]).to_contain_text("the second line")
+
+        await follow(page, "Next")
+        await expect(jobs).to_have_count(3)
+        await follow(page, "First")
+        await follow(page, "mail · 0 · 0")
+        await expect(page.locator(".record pre").last).to_have_text("first")
+
+    at_follower(make_cluster(), story)
+
+
+def test_errors_need_the_rights_of_the_viewer(make_cluster):
+    async def story(page, client):
+        reads_jobs = Rule("*", "mail", "consume")
+        reads_letters = Rule("*", "mail.dead", "consume")
+        others = [
+            Rule("*", "*", "describe"),
+            Rule("*", "cluster:*", "administer"),
+            Rule("*", "group:*", "*"),
+        ]
+        await fail_some(client)
+        await client.change_policy(add=[*others, reads_jobs], force=True)
+        await page.goto("/queues/senders")
+        await shows(page, "smtp is down")
+        await shows(page, "It needs the right consume on the topic mail.dead")
+        await client.change_policy(add=[reads_letters], remove=[reads_jobs], force=True)
+        await page.reload()
+        await shows(page, "It needs the right consume on the queue and its topics")
+        await shows(page, "no address")
+
+    at_follower(make_cluster(), story)
