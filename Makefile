@@ -261,6 +261,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.kafka.rebalance $(BENCH)
 	python -m benchmarks.kafka.transactions $(BENCH)
 	python -m benchmarks.queues --write $(BENCH)
+	python -m benchmarks.queues.ordered $(BENCH)
 	python -m benchmarks.queues.celery_brokers --write $(BENCH)
 	python -m benchmarks.queues.celery_faults --runs 1 --write $(BENCH)
 	python -m benchmarks.nodes.quotas --write $(BENCH)

@@ -20,7 +20,7 @@ from benchmarks.kafka import mirror, rebalance, transactions
 from benchmarks.nodes import console, operations, overhead, pauses, quotas, schemas, scrape
 from benchmarks.profiles import request_growth, where_time_goes
 from benchmarks.queues import __main__ as queues
-from benchmarks.queues import celery_brokers, celery_faults
+from benchmarks.queues import celery_brokers, celery_faults, ordered
 from benchmarks.shards import moves
 from benchmarks.storage import __main__ as storage
 from benchmarks.storage import history as storage_history
@@ -139,6 +139,11 @@ def test_queues_run_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch)
     # Memory and processor time may not grow measurably at this size.
     timed = [each for each in figures if each.unit in ("jobs/s", "ms")]
     assert [each.median > 0 for each in timed] == [True] * 7
+
+
+def test_ordered_queues_run(bench: Bench) -> None:
+    figures = [each for section in ordered.SECTIONS.values() for each in section(bench)]
+    assert [each.median > 0 for each in figures if each.unit != "MiB"] == [True] * 6
 
 
 def test_celery_runs_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,272 @@
+"""Ordered queues, and the list of jobs.
+
+rates: one Python worker with 16 handlers of 10 ms works off a backlog in one partition, whose keys
+    are random.  An ordered queue runs in turns with an unordered one, and with a consumer group of
+    16 members on a topic of 16 partitions.
+
+blocked: a million jobs of one key wait behind a retried job.  How much memory they take on the
+    leader, the rate of the other keys, and how long a new leader needs to reach those.
+
+list: a page of the jobs of a queue with a million delayed jobs, and the longest wait of another
+    call to the leader meanwhile.
+
+A whole run takes about five minutes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from functools import partial
+from itertools import count, repeat
+from random import Random
+
+from benchmarks.harness.cluster import BenchCluster, running_cluster, until
+from benchmarks.harness.figures import Figure
+from benchmarks.harness.processes import resident_mb
+from benchmarks.harness.program import Bench, Section, run
+from benchmarks.kafka.transactions import in_turns
+from distlog import Client
+
+HANDLER_COUNT = 16
+HANDLER_S = 0.01
+# By the number of keys: how many jobs a run has.
+JOB_COUNTS = {10_000: 20_000, 10: 2000, 1: 300}
+BLOCKED_COUNT = 1_000_000
+DELAYED_COUNT = 1_000_000
+OTHER_COUNT = 3000
+PAGE_COUNT = 50
+VALUE = bytes(100)
+TIMEOUT_S = 300.0
+WEEK_S = 7 * 86_400
+NAMES = (f"ordered-{number}" for number in count())
+
+
+def keys_of(key_count: int, job_count: int) -> Iterable[bytes]:
+    random = Random(1)
+    return (b"%d" % random.randrange(key_count) for _ in range(job_count))
+
+
+async def new_topic(client: Client, partition_count: int = 1) -> str:
+    name = next(NAMES)
+    await client.create_topic(name, partition_count=partition_count)
+    return name
+
+
+async def write(client: Client, topic: str, keys: Iterable[bytes]) -> None:
+    async with await client.open_producer(topic) as producer:
+        for key in keys:
+            await producer.produce(VALUE, key=key)
+
+
+class Handlers:
+    """Counts the handled jobs, and times them from the start of the first to the end of all."""
+
+    def __init__(self, job_count: int) -> None:
+        self._job_count = job_count
+        self._left_count = job_count
+        self._began_at = 0.0
+        self._done = asyncio.Event()
+
+    async def handle(self, _job: object) -> None:
+        self._began_at = self._began_at or time.monotonic()
+        await asyncio.sleep(HANDLER_S)
+        self._left_count -= 1
+        if not self._left_count:
+            self._done.set()
+
+    async def rate(self) -> float:
+        await asyncio.wait_for(self._done.wait(), TIMEOUT_S)
+        return self._job_count / (time.monotonic() - self._began_at)
+
+
+async def queue_rate(client: Client, topic: str, job_count: int, *, ordered: bool) -> float:
+    handlers = Handlers(job_count)
+    async with client.queue(topic, group=topic, ordered=ordered) as jobs:
+        running = asyncio.create_task(jobs.run(handlers.handle, concurrency=HANDLER_COUNT))
+        rate = await handlers.rate()
+        jobs.stop()
+        await running
+    return rate
+
+
+async def backlog_rate(key_count: int, job_count: int, ordered: bool, client: Client) -> float:
+    topic = await new_topic(client)
+    await write(client, topic, keys_of(key_count, job_count))
+    return await queue_rate(client, topic, job_count, ordered=ordered)
+
+
+async def group_rate(key_count: int, job_count: int, client: Client) -> float:
+    topic = await new_topic(client, HANDLER_COUNT)
+    handlers = Handlers(job_count)
+
+    async def consume() -> None:
+        async with client.consume(topic, group=topic) as records:
+            async for record in records:
+                await handlers.handle(record)
+
+    async def is_assigned() -> bool:
+        members = (await client.describe_group(topic)).members
+        return len(members) == HANDLER_COUNT and all(each.partitions for each in members)
+
+    async with asyncio.TaskGroup() as tasks:
+        members = [tasks.create_task(consume()) for _ in range(HANDLER_COUNT)]
+        await until(is_assigned, "each member has a partition")
+        await write(client, topic, keys_of(key_count, job_count))
+        rate = await handlers.rate()
+        for each in members:
+            each.cancel()
+    return rate
+
+
+def rates(bench: Bench) -> list[Figure]:
+    """Measure the jobs a second, for several numbers of keys."""
+    figures = []
+    for key_count, full_count in bench.size({10: 0}, JOB_COUNTS).items():
+        sizes = key_count, bench.size(20, full_count)
+        actions = {
+            "ordered": partial(backlog_rate, *sizes, True),
+            "unordered": partial(backlog_rate, *sizes, False),
+            "group": partial(group_rate, *sizes),
+        }
+        loads = {name: partial(bench.cluster.call, each) for name, each in actions.items()}
+        runs = in_turns(bench, loads)
+        keys = "1 key" if key_count == 1 else f"{key_count:,} keys"
+        target = 0.85 if key_count == max(JOB_COUNTS) else None
+        ordered = runs["ordered"], runs["unordered"], "unordered"
+        figures.append(Figure(f"{keys}: ordered queue", "jobs/s", *ordered, at_least=target))
+        figures.append(Figure(f"{keys}: consumer group", "jobs/s", runs["group"]))
+    return figures
+
+
+async def block_one_key(topic: str, blocked_count: int, client: Client) -> None:
+    """Retry the first job, and let the leader read all jobs behind it."""
+    await client.produce(topic, VALUE, key=b"other")
+    async with client.queue(topic, group=topic, ordered=True) as jobs:
+        await (await anext(jobs)).retry(WEEK_S)
+        await (await anext(jobs)).accept()
+    assert (await client.describe_queue(topic)).blocked_count == blocked_count
+
+
+async def other_rate(topic: str, job_count: int, client: Client) -> float:
+    await write(client, topic, keys_of(max(JOB_COUNTS), job_count))
+    return await queue_rate(client, topic, job_count, ordered=True)
+
+
+async def reach_new_job(topic: str, client: Client) -> None:
+    async with await client.open_producer(topic) as producer:
+        await producer.produce(VALUE, key=b"other")
+    async with client.queue(topic, group=topic) as jobs:
+        await (await anext(jobs)).accept()
+
+
+def restart(cluster: BenchCluster) -> None:
+    names = list(cluster.pids)
+    cluster.stop(*names)
+    for name in names:
+        cluster.start(name)
+    cluster.settle()
+
+
+def failover_s(cluster: BenchCluster, topic: str) -> float:
+    """Kill the leader, and return the time until a new job of another key has run."""
+    leader = cluster.roles()["leader"]
+    killed_at = time.monotonic()
+    cluster.kill(leader)
+    cluster.call(partial(reach_new_job, topic))
+    took_s = time.monotonic() - killed_at
+    cluster.start(leader)
+    cluster.settle()
+    return took_s
+
+
+def blocked(bench: Bench) -> list[Figure]:
+    """Measure a queue with many blocked jobs, on a cluster of its own."""
+    blocked_count = bench.size(20, BLOCKED_COUNT)
+    other_count = bench.size(20, OTHER_COUNT)
+    (root := bench.directory / "blocked").mkdir()
+    with running_cluster(root) as cluster:
+        crowded = cluster.call(new_topic)
+        plain = cluster.call(new_topic)
+        cluster.call(lambda client: write(client, crowded, repeat(b"hot", 1 + blocked_count)))
+        # Otherwise the lines would reuse the memory that the writes have freed.
+        restart(cluster)
+        cluster.call(partial(other_rate, plain, other_count))
+        before_mb = {name: resident_mb(pid) for name, pid in cluster.pids.items()}
+        cluster.call(partial(block_one_key, crowded, blocked_count))
+        added_mb = {name: resident_mb(pid) - before_mb[name] for name, pid in cluster.pids.items()}
+        leader_mb = added_mb.pop(cluster.roles()["leader"])
+        # All nodes free some memory of their start meanwhile.
+        added_mib = (leader_mb - min(added_mb.values())) * 1e6 / (1 << 20)
+        loads = {
+            topic: partial(cluster.call, partial(other_rate, topic, other_count))
+            for topic in (crowded, plain)
+        }
+        runs = in_turns(bench, loads)
+        failovers_s = [failover_s(cluster, crowded) for _ in range(bench.size(0, bench.runs))]
+    figures = [
+        Figure(
+            "blocked jobs: the leader's added memory, beyond a follower's",
+            "MiB",
+            [added_mib],
+            at_most=32,
+        ),
+        Figure("blocked jobs: other keys", "jobs/s", runs[crowded], runs[plain], "none blocked"),
+        Figure("blocked jobs: from the leader's death to a new job", "s", failovers_s),
+    ]
+    return [each for each in figures if each.runs]
+
+
+async def delay_many(topic: str, delayed_count: int, client: Client) -> None:
+    """Write delayed jobs, let the leader read them, and retry one job behind them."""
+    async with await client.open_producer(topic) as producer:
+        for number in range(delayed_count):
+            await producer.produce(VALUE, delay_s=WEEK_S + number % 1000)
+        await producer.produce(VALUE)
+    async with client.queue(topic, group=topic) as jobs:
+        job = await anext(jobs)
+        await job.retry(WEEK_S, "smtp is down")
+
+
+async def list_pages(topic: str, client: Client) -> tuple[float, float, float]:
+    """Return the milliseconds of the first page, of a later one, and of the slowest other call."""
+    waits_s = [0.0]
+
+    async def probe() -> None:
+        while True:
+            began_at = time.monotonic()
+            await client.describe_topic(topic)
+            waits_s.append(time.monotonic() - began_at)
+
+    await client.describe_topic(topic)
+    probing = asyncio.create_task(probe())
+    began_at = time.monotonic()
+    page = await client.list_jobs(topic, count_max=200)
+    first_at = time.monotonic()
+    assert page.jobs[0].error == "smtp is down"
+    for _ in range(PAGE_COUNT):
+        page = await client.list_jobs(topic, count_max=200, cursor=page.cursor)
+    later_s = (time.monotonic() - first_at) / PAGE_COUNT
+    probing.cancel()
+    return 1000 * (first_at - began_at), 1000 * later_s, 1000 * max(waits_s)
+
+
+def listing(bench: Bench) -> list[Figure]:
+    """Measure the list of a queue with many delayed jobs, on a cluster of its own."""
+    (root := bench.directory / "list").mkdir()
+    with running_cluster(root) as cluster:
+        topic = cluster.call(new_topic)
+        cluster.call(partial(delay_many, topic, bench.size(20, DELAYED_COUNT - 1)))
+        runs = [cluster.call(partial(list_pages, topic)) for _ in range(bench.runs)]
+    names = "the first page", "a later page", "the slowest other call"
+    return [
+        Figure(f"list of delayed jobs: {name}", "ms", each)
+        for name, each in zip(names, zip(*runs, strict=True), strict=True)
+    ]
+
+
+SECTIONS: dict[str, Section] = {"rates": rates, "blocked": blocked, "list": listing}
+
+if __name__ == "__main__":
+    run(__doc__, SECTIONS)
