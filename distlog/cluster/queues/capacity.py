@@ -116,8 +116,8 @@ class Capacity:
 
     def look_ahead_fullness(self, lines: KeyLines) -> float:
         """Return the used share of the look-ahead of one partition."""
-        shared = min(self.all_look_ahead / ALL_LOOK_AHEAD_MAX, lines.weight / SPARED_LOOK_AHEAD)
-        return max(lines.weight / LOOK_AHEAD_MAX, shared)
+        all_share = self.all_look_ahead / ALL_LOOK_AHEAD_MAX
+        return _share(lines.weight, LOOK_AHEAD_MAX, all_share, SPARED_LOOK_AHEAD)
 
     def delay_fullness(self, queue: StoredQueue) -> float:
         """Return the used share of the limit of delayed jobs."""
@@ -207,8 +207,13 @@ class Capacity:
 
 def _fullness(count: int, all_count: int) -> float:
     """Return the used share of the limit for a queue with `count` of `all_count` delayed jobs."""
-    shared = min(all_count / ALL_DELAYED_COUNT_MAX, count / SPARED_DELAYED_COUNT)
-    return max(count / DELAYED_COUNT_MAX, shared)
+    all_share = all_count / ALL_DELAYED_COUNT_MAX
+    return _share(count, DELAYED_COUNT_MAX, all_share, SPARED_DELAYED_COUNT)
+
+
+def _share(count: int, count_max: int, all_share: float, spared_count: int) -> float:
+    """Return the used share of an own limit, or of a common limit that spares small counts."""
+    return max(count / count_max, min(all_share, count / spared_count))
 
 
 def kept_ms(topic: Topic) -> int:

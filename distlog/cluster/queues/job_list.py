@@ -129,7 +129,7 @@ class JobList:
     def _places(self, query: JobQuery) -> list[Place]:
         queue = self._coordinator.queue(query.queue)
         places = []
-        for topic in self._coordinator.find_topics(sorted(query.topics)):
+        for topic in self._coordinator.find_topics(query.topics):
             for partition in topic.own_partitions:
                 position = queue.stored.positions.get(partition.partition_id)
                 if position is not None:

@@ -292,8 +292,7 @@ class QueueAdmin:
         capacity = self._coordinator.capacity
         if not queue.settings.is_ordered:
             return capacity.retry_fullness(queue.stored)
-        all_lines = [each.lines for each in queue.dispatchers.values() if each.lines is not None]
-        return max(map(capacity.look_ahead_fullness, all_lines), default=0.0)
+        return max(map(capacity.look_ahead_fullness, queue.all_lines()), default=0.0)
 
     def _problem(self, name: str, queue: RunningQueue) -> str:
         of_letter = self._coordinator.settling.problems.get(name, "")

@@ -9,6 +9,7 @@ from distlog.base.listeners import Listeners
 from distlog.base.stalls import Stalls
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.dispatch import Dispatcher, Member
+from distlog.cluster.queues.key_lines import KeyLines
 from distlog.cluster.queues.wakeups import Wakeups
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
@@ -52,6 +53,12 @@ class RunningQueue:
         if found is None or found.position is not self.stored.positions.get(partition_id):
             return None
         return found
+
+    def all_lines(self) -> list[KeyLines]:
+        """Return the lines of each partition; none unless the queue is ordered."""
+        if not self.settings.is_ordered:
+            return []
+        return [each.lines for each in self.dispatchers.values() if each.lines is not None]
 
 
 class RunningQueues:

@@ -78,11 +78,7 @@ class QueueUpkeep:
         """Wake takes for the changes of topics, settings and limits, which no event reports."""
         state = self._attachment.state
         self._capacity.all_look_ahead = sum(
-            each.lines.weight
-            for queue in self._running.by_name.values()
-            if queue.settings.is_ordered
-            for each in queue.dispatchers.values()
-            if each.lines is not None
+            lines.weight for queue in self._running.by_name.values() for lines in queue.all_lines()
         )
         for name in list(self._running.by_name):
             if name not in state.queues.by_name:
