@@ -447,6 +447,19 @@ async def test_finished_job_in_a_folded_row_holds_up_nothing(cluster, *, monkeyp
     assert offsets.index(100) < offsets.index(121)
 
 
+@run_by(simulated, ONE)
+async def test_order_holds_with_a_cache_of_one_chunk_and_after_a_reset(cluster, *, monkeypatch):
+    monkeypatch.setattr(record_cache, "CACHE_SIZE_MAX", 1)
+    # The heads of the three keys lie far apart.
+    log = await with_order(cluster, "a" * 100 + "b" * 100 + "c" * 100)
+    member = await join(log)
+    await settle(log, member, await take(log, member), Action.RETRY, delay_ms=HOUR_MS)
+    log.queues.leave(member)
+    await log.queue_admin.reset("q", {JOBS: 0})
+    offsets = [each for taken in await rounds(log, await join(log)) for each in taken]
+    assert sorted(offsets, key=lambda offset: offset // 100) == list(range(300))
+
+
 @run_by(simulated)
 async def test_new_leader_decodes_only_unfinished_jobs(cluster, *, monkeypatch):
     log = await with_order(cluster, "abcdefghijklmnopqrst" * 100)
