@@ -670,6 +670,9 @@ class MembershipChanges:
         Raises MemberNotFound, MembershipChangeUnderWay, MembershipChangeRefused, StorageFull;
         nothing was proposed then.
         """
+        # A node that has died while it joined must not be added after its removal, because it would
+        # keep its successor out.  A living node repeats its request.
+        self._pending_joins.pop(node_id, None)
         configuration = self._raft.configuration
         if configuration.directory_of(node_id) is None:
             if self._is_committed_member(node_id):

@@ -391,3 +391,22 @@ def test_running_and_waiting_changes_are_reported() -> None:
     cluster.settle("a", "b", "c")
     membership.step()
     assert [each.node_id for each in membership.planned() if not each.waits_for] == ["e"]
+
+
+def test_removal_drops_the_request_of_a_node_that_is_no_member_yet():
+    cluster = led_by_a()
+    membership = cluster["a"].membership
+    cluster.start_empty("d")
+    request = "d", cluster["d"].directory_id, Addresses("d:8401", "d:8400"), HIGHEST_LEVEL
+
+    def is_added():
+        membership.step()
+        cluster.settle("a", "b", "c")
+        return "d" in cluster["a"].raft.configuration.members
+
+    membership.ask(*request)
+    with pytest.raises(MemberNotFound):
+        membership.remove("d", force=False, done=ignore)
+    assert not is_added()
+    membership.ask(*request)
+    assert is_added()
