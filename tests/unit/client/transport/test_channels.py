@@ -22,6 +22,7 @@ from distlog.client.transport.grpcio_channel import grpcio_channel
 from distlog.client.transport.h2_channel import PREFIX, Http2Channel
 from distlog.client.transport.h2_connection import WINDOW_SIZE_MAX, Target
 from tests.fuzz.mutations import mutated
+from tests.support.process_cluster import until
 
 PATIENT = Timeouts(connect_s=20, send_ms=20_000, ping_after_s=20, ping_s=20)
 both = pytest.mark.parametrize("kind", ["grpcio", "h2"])
@@ -88,13 +89,15 @@ async def test_stopping_server_finishes_running_call(kind):
         await may_end.wait()
         return request
 
-    async with served(kind, wait=wait, echo=echo) as (server, channel):
+    async def is_draining():
+        # No call may ask: grpcio leaves one unanswered that arrives just as its server stops.
+        return channel.get_state() is not grpc.ChannelConnectivity.READY
+
+    async with served(kind, wait=wait) as (server, channel):
         running = asyncio.ensure_future(channel.unary_unary("/s/wait")(b"a"))
         await has_begun.wait()
         stopping = asyncio.ensure_future(server.stop(20))
-        while channel.get_state() is grpc.ChannelConnectivity.READY:
-            with suppress(grpc.aio.AioRpcError):
-                await channel.unary_unary("/s/echo")(b"")
+        await until(is_draining, "the server's GOAWAY")
         may_end.set()
         assert await running == b"a"
         await stopping
