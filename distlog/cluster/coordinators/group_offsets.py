@@ -1,4 +1,4 @@
-"""Checks, proposes and reads the committed offsets of consumer groups, on the leader."""
+"""Checks, proposes and reads the committed offsets of consumer groups."""
 
 from __future__ import annotations
 
@@ -240,6 +240,12 @@ class GroupOffsets:
         Raises the errors of `lead`.
         """
         self._lead()
+        return await self.committed_at_any_node(name, partitions)
+
+    async def committed_at_any_node(
+        self, name: str, partitions: Sequence[TopicPartition] | None = None
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """As `committed`, also on a follower, which first catches up.  Raises NoLeader."""
         await self._catch_up()
         state = self._state()
         found: dict[TopicPartition, CommittedOffset] = {}

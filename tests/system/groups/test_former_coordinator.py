@@ -1,4 +1,4 @@
-"""librdkafka gets its committed offsets although it first asks a former leader.
+"""librdkafka gets its committed offsets from a former leader, and after a refusal.
 
 A consumer with `assign` sends no heartbeats, so only its OffsetFetch can find the leader change.
 """
@@ -7,7 +7,7 @@ import time
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from distlog import SyncClient
 
@@ -32,8 +32,8 @@ def partitions(distlog_cluster):
 
 
 @pytest.fixture
-def consumer(distlog_cluster, former_leader, partitions):
-    """Yield a consumer that has committed the offsets 1, and whose coordinator no longer leads."""
+def committer(distlog_cluster, partitions):
+    """Yield a consumer that has committed the offsets 1."""
     settings = {
         "bootstrap.servers": distlog_cluster.kafka_address,
         "group.id": distlog_cluster.topic,
@@ -42,9 +42,19 @@ def consumer(distlog_cluster, former_leader, partitions):
     with closing(Consumer(settings)) as found:
         offsets = [TopicPartition(each.topic, each.partition, 1) for each in partitions]
         found.commit(offsets=offsets, asynchronous=False)
-        with SyncClient(distlog_cluster.address) as log:
-            assert log.transfer_leadership() != former_leader
         yield found
+
+
+@pytest.fixture(params=["follows", "is cut off"])
+def consumer(request, distlog_cluster, former_leader, committer):
+    """Return that consumer when its coordinator no longer leads."""
+    if request.param == "follows":
+        with SyncClient(distlog_cluster.address) as log:
+            log.transfer_leadership()
+    else:
+        distlog_cluster.isolate(former_leader)
+    assert distlog_cluster.leader != former_leader
+    return committer
 
 
 def first_messages(consumer, partition_count):
@@ -79,3 +89,26 @@ def test_assignment_changes_during_the_request(
 
 def test_committed_finds_the_new_leader(consumer, partitions):
     assert [each.offset for each in consumer.committed(partitions, TIMEOUT_S)] == [1, 1]
+
+
+def test_assignment_changes_while_offsets_are_unstable(distlog_cluster, committer, partitions):
+    settings = {
+        "bootstrap.servers": distlog_cluster.kafka_address,
+        "transactional.id": distlog_cluster.topic,
+    }
+    producer = Producer(settings)
+    producer.init_transactions(TIMEOUT_S)
+    producer.begin_transaction()
+    unstable, stable = partitions
+    staged = [TopicPartition(unstable.topic, unstable.partition, 2)]
+    producer.send_offsets_to_transaction(staged, committer.consumer_group_metadata(), TIMEOUT_S)
+    leader = distlog_cluster.leader
+    distlog_cluster.pause(leader)
+    committer.incremental_assign([unstable])
+    committer.incremental_assign([stable])
+    distlog_cluster.resume(leader)
+    # This request follows the first one on the same connection.
+    committer.committed([stable], TIMEOUT_S)
+    producer.commit_transaction(TIMEOUT_S)
+    values, errors = first_messages(committer, 2)
+    assert values == {0: b"last", 1: b"next"}, errors

@@ -2,6 +2,9 @@
 
 With `require_stable`, a partition has an error while an open transaction may still change its
 offset.  The client then asks again.
+
+Followers answer librdkafka too, because it cannot recover from NOT_COORDINATOR: its admin client
+crashes the process (its issue 5040), and its consumer stalls (5586).
 """
 
 from __future__ import annotations
@@ -40,6 +43,10 @@ Topic = TypeVar("Topic")
 # None: all topics for which the group has committed offsets.
 RequestedTopics = Sequence[OffsetFetchRequestTopic | OffsetFetchRequestTopics] | None
 NO_OFFSET = CommittedOffset(0, 0, -1)
+# librdkafka's RD_KAFKA_OFFSET_STORED, which makes it ask for the committed offset again.  If its
+# assignment has changed during the request, it starts an unstable partition at the offset in the
+# response.  With NO_OFFSET it would go on by `auto.offset.reset`, and skip or repeat records.
+ASK_AGAIN = CommittedOffset(0, 0, -1000)
 # librdkafka sends this version from 1.6 on.  Older ones do not all retry after KAFKA_STORAGE_ERROR.
 LIBRDKAFKA_RETRIES = 7
 
@@ -101,13 +108,13 @@ async def _committed(
         if not code
         for number in numbers
     ]
+    offsets = context.log.groups.offsets
+    read = offsets.committed_at_any_node if request.caller.is_librdkafka else offsets.committed
     try:
         check_group(request, group)
         async with read_deadline(context.limits.read_timeout_s):
-            found = await context.log.groups.offsets.committed(
-                group, None if wanted is None else allowed
-            )
-        unstable = context.log.groups.offsets.unstable(group) if is_stable else set()
+            found = await read(group, None if wanted is None else allowed)
+        unstable = offsets.unstable(group) if is_stable else set()
     except DistlogError as error:
         return _refusal(request, GroupOffsets(group_code_of(error), topics, {}))
     # Hide leader epochs that may stem from another cluster:
@@ -140,8 +147,7 @@ def _refusal(request: Request, refused: GroupOffsets) -> GroupOffsets:
     5586).  Only KAFKA_STORAGE_ERROR makes it both look for the coordinator and retry.
 
     librdkafka does not retry a request if its assignment has changed meanwhile.  From 2.4 on, it
-    then makes a new request for each partition with STALE_MEMBER_EPOCH.  UNSTABLE_OFFSET_COMMIT is
-    no substitute: librdkafka would go on by `auto.offset.reset`, and could skip records.
+    then makes a new request for each partition with STALE_MEMBER_EPOCH.
     """
     can_retry = request.caller.is_librdkafka and request.version >= LIBRDKAFKA_RETRIES
     # A request for all topics comes from the admin API, which never retries.
@@ -177,6 +183,8 @@ def _topics(
             partition = TopicPartition(name, number)
             found = group.offsets.get(partition, NO_OFFSET)
             own = Code.UNSTABLE_OFFSET_COMMIT if partition in group.unstable else Code.NONE
+            if own and request.caller.is_librdkafka:
+                found = ASK_AGAIN
             partitions.append(
                 partition_type(
                     partition_index=number,

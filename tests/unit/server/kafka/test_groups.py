@@ -188,7 +188,7 @@ async def test_only_librdkafka_gets_codes_to_retry(server, *, software, version,
     client = await server.connect()
     names = {"client_software_name": software, "client_software_version": "2"}
     await client.call(Key.API_VERSIONS, 3, names)
-    server.node.change_role(is_leader=False, has_leader=True)
+    server.node.change_role(is_leader=False, has_leader=False)
 
     async def fetch(topics):
         wanted = {"group_id": "workers", "topics": topics, "member_id": None, "member_epoch": -1}
@@ -200,6 +200,23 @@ async def test_only_librdkafka_gets_codes_to_retry(server, *, software, version,
     assert (refused.error_code, refused.topics[0].partitions[0].error_code) == codes
     assert (await fetch(None)).error_code == Code.NOT_COORDINATOR
     assert server.listener.stats.by_api["OffsetFetch"].errors == {Code.NOT_COORDINATOR: 2}
+
+
+@pytest.mark.parametrize(
+    ("software", "code", "offsets"),
+    [("librdkafka", Code.NONE, [0]), ("apache-kafka-java", Code.NOT_COORDINATOR, [])],
+)
+@run_by(serve)
+async def test_follower_gives_offsets_only_to_librdkafka(server, *, software, code, offsets):
+    client = await server.connect()
+    names = {"client_software_name": software, "client_software_version": "2"}
+    await client.call(Key.API_VERSIONS, 3, names)
+    assert await commit(client, {"default": {0: 0}}) == [Code.NONE]
+    server.node.change_role(is_leader=False, has_leader=True)
+    values = {"group_id": "workers", "topics": None, "require_stable": False}
+    answer = await client.call(Key.OFFSET_FETCH, 7, values)
+    found = [each.committed_offset for topic in answer.topics for each in topic.partitions]
+    assert (answer.error_code, found) == (code, offsets)
 
 
 @run_by(serve)
