@@ -68,8 +68,19 @@ def with_waiting_tasks(caller: Caller) -> list[Caller]:
     found = [caller]
     for each in found:
         if not isinstance(each, threading.Thread | Future):
-            found += set(tasks_awaiting(each, (OUTER, WAITER))).difference(found)
+            waiting = {*tasks_awaiting(each, (OUTER, WAITER)), *_tasks_leaving_group_of(each)}
+            found += waiting.difference(found)
     return found
+
+
+def _tasks_leaving_group_of(task: asyncio.Task[Any]) -> Iterator[asyncio.Task[Any]]:
+    """Yield the task that waits for this one at the end of the block of a `TaskGroup`."""
+    for callback, _ in getattr(task, "_callbacks", None) or ():
+        group = getattr(callback, "__self__", None)
+        if isinstance(group, asyncio.TaskGroup):
+            completed = getattr(group, "_on_completed_fut", None)
+            if completed is not None:
+                yield from tasks_awaiting(completed)
 
 
 def tasks_awaiting(

@@ -60,7 +60,13 @@ def in_thread(run):
         background.submit(consume).result()
 
 
-async def beside_consumer_task(run):
+async def in_task_group(*coroutines):
+    async with asyncio.TaskGroup() as tasks:
+        for each in coroutines:
+            tasks.create_task(each)
+
+
+async def beside_consumer_task(run, together=asyncio.gather):
     """The main task opens the producer, and then waits for a consumer and a server."""
     asked = asyncio.Queue()
 
@@ -78,7 +84,7 @@ async def beside_consumer_task(run):
                     asked.put_nowait(producer)
                     await asked.join()
 
-    await asyncio.gather(consume(), serve())
+    await together(consume(), serve())
 
 
 refused_task = after_refusal("untouched")(in_task)
@@ -86,6 +92,9 @@ refused_task_queue = after_refusal("untouched")(partial(in_task, is_queue=True))
 refused_thread = after_refusal("untouched")(in_thread)
 outage_thread = after_outage("untouched")(in_thread)
 outage_beside_consumer_task = after_outage("untouched")(beside_consumer_task)
+outage_in_task_group = after_outage("untouched")(
+    partial(beside_consumer_task, together=in_task_group)
+)
 # The consumer's own task has opened the producer, so these requests look like its helpers.
 outage_task = after_outage("ends")(in_task)
 outage_task_queue = after_outage("ends")(partial(in_task, is_queue=True))

@@ -174,6 +174,73 @@ async def retries_in_another_task(run):
                 await asyncio.wait_for(run.aforward(record), 60)
 
 
+@expect("kept in one start")
+async def retries_in_another_task_group(run):
+    async def forward(record):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(run.aforward(record))
+
+    async with run.group() as records:
+        async for record in records:
+            try:
+                await forward(record)
+            except ExceptionGroup:
+                await asyncio.to_thread(run.wait_for_node)
+                run.out = await run.producer()
+                await forward(record)
+
+
+@expect("kept in one start")
+async def handlers_task_group_retries(run):
+    async def forward(job):
+        try:
+            await run.aforward(job)
+        except DistlogError:
+            await asyncio.to_thread(run.wait_for_node)
+            run.out = await run.producer()
+            await run.aforward(job)
+
+    async def handle(job):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(forward(job))
+
+    await run.queue().run(handle, concurrency=3)
+
+
+@expect("kept in one start")
+def retries_whole_batch(run):
+    def forward(batch):
+        for record in batch.records():
+            run.send(record)
+        run.out.flush()
+
+    with run.group() as records:
+        for batch in records.batches(4):
+            try:
+                forward(batch)
+            except DistlogError:
+                run.wait_for_node()
+                run.out = run.producer()
+                forward(batch)
+
+
+@expect("kept in one start")
+def retries_with_lasting_producer(run):
+    run.out = run.producer(stop_on_failure=False)
+    with run.group() as records:
+        for record in records:
+            while run.send(record).exception():
+                run.wait_for_node()
+
+
+@expect("kept in one start")
+def retries_after_next_of_an_iterator(run):
+    with run.group() as records:
+        inputs = iter(records)
+        while record := next(inputs, None):
+            forward_or_retry(run, record)
+
+
 def retrying_by(write):
     @expect("kept in one start")
     def work(run):
