@@ -516,10 +516,12 @@ class GroupSession:
             current.held.position = part.wanted.stop
             current.taken = part.wanted.stop
             return None
+        # Leaving out gaps takes a decoding, which a consumer without producers can spare.
+        offsets = part.offsets() if self._backlog.producers else part.wanted
         current.records = NO_RECORDS
         current.taken = part.wanted.stop
         current.is_in_loop = is_in_loop
-        self._inputs.input.record_count = len(part.wanted)
+        self._inputs.input.record_count = len(offsets)
         return part
 
     def begin_collecting(self) -> None:
