@@ -175,7 +175,7 @@ def _prepared(cluster: Cluster, request: pytest.FixtureRequest) -> Cluster:
 
 
 def _names_topic(test: Any) -> bool:
-    """Tell whether a test's code reads an attribute `topic`, or calls `produce_once`.
+    """Tell whether a test's code reads the `topic` of a fixture, or calls `produce_once`.
 
     Such a test gets its topic before it begins, because it may lose the majority first.  Other
     tests must find no topic that they have not created.
@@ -188,8 +188,15 @@ def _names_topic(test: Any) -> bool:
         return False
     # Kafka's clients have a method `topic`.
     called = {each.func for each in nodes if isinstance(each, ast.Call)}
-    return any(
-        each.attr == "produce_once" or (each.attr == "topic" and each not in called)
-        for each in nodes
-        if isinstance(each, ast.Attribute)
-    )
+    attributes = [each for each in nodes if isinstance(each, ast.Attribute)]
+    # Records and jobs have an attribute `topic` too.
+    owners = {
+        ast.unparse(each.value).partition(".")[0]
+        for each in attributes
+        if each.attr == "topic" and each not in called
+    }
+    fixtures = set(inspect.signature(test).parameters)
+    for each in nodes:
+        if isinstance(each, ast.Assign) and ast.unparse(each.value) in fixtures:
+            fixtures.update(map(ast.unparse, each.targets))
+    return bool(owners & fixtures) or any(each.attr == "produce_once" for each in attributes)

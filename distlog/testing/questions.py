@@ -136,9 +136,8 @@ async def reset_members(
                 await admin.remove_member(name)
         remaining = {each.node_id for each in status.members} - gone
         own_voters = remaining.intersection(own, _voters_in(status))
-        # A fixture with a wider scope may run a spare node, which needs the target.
-        has_spare = len(remaining) > len(own_voters) == len(own)
-        if status.target and not has_spare:
+        # A fixture with a wider scope may have set a target that lets all of these nodes vote.
+        if 0 < status.target < len(own):
             await admin.set_target(0)
         return sorted(own_voters)
 

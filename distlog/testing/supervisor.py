@@ -106,7 +106,9 @@ class Supervisor:
                 raise NodeNotReady(name, "it ended", self.log_tail(name))
 
     def log_tail(self, name: str) -> str:
-        """Return the last lines of a node's output."""
+        """Return the last lines of a node's output; "" after `close`."""
+        if self._output.closed:
+            return ""
         try:
             with (self.directory / f"{name}.log").open("rb") as file:
                 start = file.seek(max(0, file.seek(0, os.SEEK_END) - LOG_SIZE_SHOWN))

@@ -108,6 +108,26 @@ def test_failed_block_shows_the_log(capsys):
     assert re.match(r"--- n1 \(running\) ---\n.*starting version=", capsys.readouterr().err, re.S)
 
 
+@pytest.mark.slow
+def test_closed_nodes_hide_no_error():
+    def fail_after_close():
+        with node() as started:
+            started.close()
+            raise KeyError
+
+    with pytest.raises(KeyError):
+        fail_after_close()
+
+
+def test_repair_keeps_a_target_for_all_nodes(distlog_cluster):
+    with SyncClient(distlog_cluster.address) as log:
+        log.set_target(3)
+        distlog_cluster.repair()
+        target = log.node_status(distlog_cluster.address_of(distlog_cluster.leader)).target
+        log.set_target(0)
+    assert target == 3
+
+
 def test_unread_responses_are_skipped(distlog, monkeypatch):
     def interrupt(*_):
         raise KeyboardInterrupt
@@ -133,5 +153,12 @@ def test_only_the_attribute_names_the_topic():
     def means_others(log, message):
         return [topic.name for topic in log.list_topics()], message.topic(), log.read(topic="a")
 
-    tests = (reads, writes_once, means_others, None)
-    assert [_names_topic(each) for each in tests] == [True, True, False, False]
+    def renames(distlog_cluster):
+        nodes = distlog_cluster
+        return nodes.topic
+
+    def means_records(log):
+        return [record.topic for record in log.consume("orders")]
+
+    tests = (reads, writes_once, renames, means_others, means_records, None)
+    assert [_names_topic(each) for each in tests] == [True, True, True, False, False, False]
