@@ -35,7 +35,7 @@ def test_queue_shows_why_its_jobs_fail(make_cluster):
         )
         await expect(section(page, "Latest dead letters")).to_contain_text(f"no address {HTML}")
 
-        folded = jobs.first.locator("pre"), page.get_by_text("distlog.order.enable")
+        folded = jobs.first.locator("pre"), page.get_by_text("distlog.resume.enable")
         for each in folded:
             await expect(each).to_be_hidden()
         await jobs.first.locator("summary").click()

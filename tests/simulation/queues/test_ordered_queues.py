@@ -413,6 +413,15 @@ def checked(log, count):
 
 
 @run_by(simulated, ONE)
+async def test_only_an_ordered_queue_describes_its_order(cluster):
+    await with_order(cluster)
+    async with client_of(cluster) as client:
+        assert (await client.describe_queue("q")).configs[ORDERED] == "true"
+        await client.configure_queue("q", {ORDERED: False})
+        assert ORDERED not in (await client.describe_queue("q")).configs
+
+
+@run_by(simulated, ONE)
 async def test_ordered_queue_takes_few_delayed_jobs(cluster, *, monkeypatch):
     monkeypatch.setattr(capacity, "ORDERED_DELAYED_COUNT_MAX", 10)
     log = await with_order(cluster)
