@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from distlog.client.consuming.job import Job
 
-# Set in the task of an `async` handler.  The tasks and calls that the handler starts inherit it.
+# Set in the context of a handler.  The tasks and calls that the handler starts inherit it.
 CURRENT_JOB: contextvars.ContextVar[Job] = contextvars.ContextVar("distlog_job")
 
 

@@ -132,6 +132,7 @@ class Places:
 
     def __enter__(self) -> Self:
         self._session.begin_run()
+        self._session.handler_checks.append(self._has_other_handlers)
         self._session.backlog.authors.current().join(self._run)
         is_main = threading.current_thread() is threading.main_thread() and not green_threads()
         self._blocks_main = self._blocks_caller and is_main
@@ -153,6 +154,7 @@ class Places:
         trace: TracebackType | None,
     ) -> None:
         self._run.close()
+        self._session.handler_checks.remove(self._has_other_handlers)
         with self._lock:
             self._ended.set()
             self._session.blocking_job = None
@@ -218,6 +220,13 @@ class Places:
     def close_place(self) -> None:
         with self._lock:
             self._place_count -= 1
+
+    def _has_other_handlers(self) -> bool:
+        """Tell whether handlers run, other than one that has closed the worker itself."""
+        if self._async is not None and not self._async.loop.is_running():
+            return False
+        # No lock: a signal handler that closes the worker may have interrupted its holder.
+        return any(each is not CURRENT_JOB.get(None) for each in self._running.copy().values())
 
     # --- The watching thread ---
 
@@ -361,7 +370,7 @@ def handler_ended(session: QueueSession, job: Job, error: BaseException | None) 
             session.settings.attempts,
             exc_info=error,
         )
-    if job.confirmation is None and session.is_open:
+    if job.confirmation is None and session.is_open and not session.awaits_handlers:
         if error is None:
             session.finish(job)
         elif not job.is_sent_back:
@@ -384,7 +393,7 @@ def handler_exited(session: QueueSession, job: Job, error: BaseException) -> Non
         handler_ended(session, job, error)
 
 
-def handler_cancelled(session: QueueSession, job: Job) -> None:
+async def handler_cancelled(session: QueueSession, job: Job) -> None:
     """Give a job its outcome after its worker was cancelled.  Call this outside `except` blocks.
 
     `sys.exit` in a task stops the event loop, and `asyncio.run` cancels all tasks while it handles
@@ -393,7 +402,11 @@ def handler_cancelled(session: QueueSession, job: Job) -> None:
     error = sys.exception()
     if isinstance(error, SystemExit) and _job_in(traceback.walk_tb(error.__traceback__)) is job:
         handler_exited(session, job, error)
-    else:
+        return
+    try:
+        if job.confirmation is None:
+            await session.hold_keys_while(lambda: not job.is_sent_back and bool(calls_of(job)))
+    finally:
         session.give_back(job)
 
 

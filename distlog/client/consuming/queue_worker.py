@@ -219,7 +219,7 @@ class QueueWorker:
             return raised
         # A handler that returns after a cancellation may not have done its work.
         if place.cancelling():
-            handler_cancelled(session, job)
+            await handler_cancelled(session, job)
             return None
         task = asyncio.current_task()
         if job.is_sent_back and task is not None and task.cancelling():

@@ -16,6 +16,7 @@ from weakref import finalize
 from distlog.client.arguments import Duration, check_type
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.job import Job, check_concurrency, check_result, take_timeout_s
+from distlog.client.consuming.job_threads import CURRENT_JOB
 from distlog.client.consuming.queue_places import (
     HANG_S,
     Places,
@@ -166,7 +167,9 @@ class SyncQueueWorker:
             if not places.begin(job, loop):
                 continue
             try:
-                result = places.context.copy().run(handler, job)
+                context = places.context.copy()
+                context.run(CURRENT_JOB.set, job)
+                result = context.run(handler, job)
             except Exception as error:
                 handler_ended(session, job, error)
             except BaseException as error:
