@@ -8,6 +8,7 @@ Each other shard is asked for one job.  If several deliver at once, the surplus 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -25,6 +26,8 @@ class Sent(NamedTuple):
 
     outcomes: list[tuple[Job, Confirmation]]
     announced: list[Job]
+    # On the loop's clock, which goes on while the process is frozen.
+    sent_at: float
 
 
 @dataclass(slots=True, eq=False)
@@ -42,7 +45,7 @@ class QueueStream:
     outcomes: deque[tuple[Job, Confirmation]] = field(default_factory=deque)
     # Jobs whose start the next request reports.
     started: deque[Job] = field(default_factory=deque)
-    # Jobs of lost workers that wait for a free caller before they are announced.
+    # Jobs that wait for a free caller before they are announced.
     unannounced: deque[Job] = field(default_factory=deque)
     sent: deque[Sent] = field(default_factory=deque)
     # The number of jobs that have arrived on the current call.
@@ -55,6 +58,9 @@ class QueueStream:
     renewed_s: float = 0.0
     # When the leader's current silence began, on that clock.
     heard_s: float = 0.0
+    # When the last confirmed request was sent, on the loop's clock.  Jobs that arrive behind its
+    # confirmation were locked after that time.
+    fresh_at: float = -math.inf
     # Wakes the sender.
     work: asyncio.Event = field(default_factory=asyncio.Event)
     # Set while the node of the current call may be frozen.

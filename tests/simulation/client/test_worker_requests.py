@@ -32,6 +32,7 @@ class Leader:
         self.requests = []
         self.confirms = True
         self._sent_count = 0
+        self._unconfirmed_count = 0
         self._responses = asyncio.Queue()
         return self
 
@@ -41,8 +42,16 @@ class Leader:
     async def write(self, data):
         request = log_pb2.WorkRequest.FromString(data)
         self.requests.append(request)
-        if self.confirms and (request.outcomes or request.renews or request.leaves):
-            self._responses.put_nowait(log_pb2.WorkResponse(confirmation=self._confirmation))
+        if request.outcomes or request.renews or request.leaves:
+            self._unconfirmed_count += 1
+        if self.confirms:
+            self.confirm()
+
+    def confirm(self, **fields):
+        for _ in range(self._unconfirmed_count):
+            confirmation = self._confirmation | fields
+            self._responses.put_nowait(log_pb2.WorkResponse(confirmation=confirmation))
+        self._unconfirmed_count = 0
 
     async def read(self):
         return await self._responses.get()
@@ -196,6 +205,37 @@ async def test_idle_worker_drops_the_job_that_came_while_it_was_frozen(cluster):
         cluster.loop.advance(40)
         await leader.send(1)
         assert await taking == []
+
+
+@pytest.mark.parametrize("answer", ["locked", "lost", "none", "before_a_freeze"])
+@pytest.mark.parametrize(
+    ("cause", "lock_ms", "delay_s"),
+    [("freeze", 30_000, 3), ("line", 30_000, 2.5), ("line", 4000, 2)],
+)
+@one_node
+async def test_late_job_of_an_ordered_queue_waits_for_its_lock(
+    cluster, *, cause, lock_ms, delay_s, answer
+):
+    async with worker_of(cluster, 0, is_ordered=True, lock_ms=lock_ms) as (jobs, leader):
+        taking = asyncio.create_task(jobs.take(1, timeout_s=10))
+        await asyncio.sleep(SETTLE_S)
+        leader.confirms = False
+        if cause == "freeze":
+            cluster.loop.advance(delay_s)
+        # A thawed worker notices its stall before it reads the job in its socket.
+        await asyncio.sleep(0.01 if cause == "freeze" else delay_s)
+        await leader.send(1)
+        assert not taking.done()
+
+        if answer == "before_a_freeze":
+            cluster.loop.advance(3)
+            await asyncio.sleep(0.01)
+        leader.confirms = True
+        if answer == "none":
+            await leader.break_call()
+        else:
+            leader.confirm(lost=[{"offsets": [0]}] if answer == "lost" else [])
+        assert len(await taking) == (1 if answer == "locked" else 0)
 
 
 @one_node

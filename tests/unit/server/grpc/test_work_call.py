@@ -10,7 +10,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.client.transport.attempts import read_error
-from distlog.errors import DistlogError, InvalidRequest, NotAuthorized
+from distlog.errors import DistlogError, InvalidRequest, NoLeader, NotAuthorized
 from distlog.security.policy import Permission
 from distlog.server.grpc.work_call import DEAD_LETTER_TOPIC, NAMED_COUNT_MAX
 from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS
@@ -187,3 +187,16 @@ def test_bad_requests_end_the_stream() -> None:
             assert isinstance(await stream.ask(**fields), InvalidRequest), fields
 
     serve(body)
+
+
+@run_by(serve)
+async def test_ordered_queue_checks_the_locks_of_announced_jobs(server: Secured) -> None:
+    stream = Stream(server)
+    await stream.join(configs=CONFIGS | {"distlog.order.enable": "true"})
+    (taken,) = (await stream.ask(job_count_max=1)).jobs
+    started = [{"partition_id": taken.partition_id, "offsets": [0, 1]}]
+    answer = await stream.ask(started=started, renews=True)
+    assert [each.offsets for each in answer.confirmation.lost] == [[1]]
+
+    server.node.calls["reads.confirm"].refuse(NoLeader("it was deposed", 0))
+    assert isinstance(await stream.ask(started=started, renews=True), NoLeader)
