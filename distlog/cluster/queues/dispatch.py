@@ -198,6 +198,8 @@ class Dispatcher:
         self._delays = Schedule(position, are_delayed)
         self._folds = Schedule(position, are_folded)
         self._ranges: list[Entry] = []
+        # The latest time at which `unblock` has scheduled a record.
+        self._unblocked_ms = 0
         # Due ranges that could not be read, as (first, end).
         # Only the first range is tried again, because thousands of them would starve the other
         # records.
@@ -262,6 +264,19 @@ class Dispatcher:
             if (successor := self.lines.pop(head)) is not None:
                 # With the time 0, long lines would starve the retries.
                 self.schedule(now_ms, successor, successor + 1)
+                self._unblocked_ms = max(self._unblocked_ms, now_ms)
+
+    def _follow_clock(self, now_ms: int) -> None:
+        """Keep the unblocked records due if the clock has gone back."""
+        if now_ms >= self._unblocked_ms:
+            return
+        # `fill` schedules the retries among these ranges again, by their rows.
+        self._ranges = [
+            (min(due_ms, now_ms) if due_ms <= self._unblocked_ms else due_ms, first, end)
+            for due_ms, first, end in self._ranges
+        ]
+        heapq.heapify(self._ranges)
+        self._unblocked_ms = now_ms
 
     def schedule_delay(self, row: Row) -> None:
         """Look at a delayed row when it is due.  The row must be in the position already."""
@@ -286,6 +301,7 @@ class Dispatcher:
         """Return when `fill` will find work; None if work needs new records or outcomes first."""
         if self.suspects:
             return 0
+        self._follow_clock(now_ms)
         begin_ms = 0 if room.may_begin_jobs else now_ms + FULL_PAUSE_MS
         times = []
         if self._ranges:
@@ -366,6 +382,7 @@ class Dispatcher:
             chunk_at(offset, is_fresh): Returns the records from that offset on, if they are in
                 memory.
         """
+        self._follow_clock(take.now_ms)
         steps = 0
         while take.has_room and self.is_open(take.settings):
             if steps >= STEP_COUNT_MAX:

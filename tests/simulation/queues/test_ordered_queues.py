@@ -103,6 +103,19 @@ async def test_job_that_comes_again_keeps_its_place(cluster, *, action, count):
 
 
 @run_by(simulated, ONE)
+async def test_clock_that_goes_back_delays_only_retries(cluster):
+    log = await with_order(cluster, "aabbc")
+    member = await join(log)
+    assert list(await take(log, member)) == [0, 2, 4]
+    await settle(log, member, [4], Action.RETRY, delay_ms=1)
+    await asyncio.sleep(1)
+    await settle(log, member, [0, 2])
+    (machine,) = cluster.machines.values()
+    machine.clock.wall_start_ms -= 600_000
+    assert await rounds(log, member) == [[1, 3]]
+
+
+@run_by(simulated, ONE)
 async def test_delayed_job_holds_up_its_key(cluster):
     log = await with_order(cluster)
     await log.writes.propose_append(JOBS, kafka_block([delayed_job(log, b"a", 5000)]))
