@@ -102,6 +102,11 @@ class SyncBase:
         self._client._backlog.note_written()
         return offset
 
+    def _write_frame(self, topic: str, frame: Any, **options: Any) -> int:
+        row_count = self._thread.run(self._client.write_frame(topic, frame, **options))
+        self._client._backlog.note_written(row_count)
+        return row_count
+
     def _open_producer(self, topic: str, **options: Any) -> SyncProducer:
         opened = self._thread.run(self._client.open_producer(topic, **options))
         return SyncProducer(self, self._thread, self._own().callbacks, opened)

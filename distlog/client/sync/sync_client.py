@@ -404,16 +404,14 @@ class SyncClient(SyncBase):
             SchemaNotFound: The format is "registry", and the subject has no schema.
             DistlogError: The error that stopped the producer; see `SyncProducer.flush`.
         """
-        return self._thread.run(
-            self._client.write_frame(
-                topic,
-                frame,
-                key=key,
-                timestamp=timestamp,
-                partition=partition,
-                format=format,
-                compression=compression,
-            )
+        return self._write_frame(
+            topic,
+            frame,
+            key=key,
+            timestamp=timestamp,
+            partition=partition,
+            format=format,
+            compression=compression,
         )
 
     def transaction(self, consumer: SyncGroupConsumer | None = None) -> SyncTransaction:

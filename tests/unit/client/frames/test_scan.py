@@ -25,6 +25,7 @@ from distlog.client.records import structured
 from distlog.errors import (
     InvalidRequest,
     OffsetOutOfRange,
+    ProducerStopped,
     RecordTooLarge,
     TopicNotFound,
 )
@@ -227,6 +228,19 @@ def test_columns_come_from_both_ends_or_from_the_schema(log: SyncClient) -> None
     )
     with pytest.raises(InvalidRequest, match="column 'at'"):
         log.scan(topic, format="json", schema={"at": "moment"})
+
+
+def test_written_frame_counts_as_a_retry(log: SyncClient) -> None:
+    source = topic_with(log, [b"1", b"2"])
+    target = topic_with(log, [])
+    closed = log.producer(target)
+    closed.close()
+    with log.consume(source, group=source, end="latest") as records:
+        for _ in records:
+            with pytest.raises(ProducerStopped):
+                closed.produce(b"first attempt")
+            log.write_frame(target, frame_of_every_type())
+    assert log.describe_group(source).partitions[0].offset == 2
 
 
 def test_every_type_comes_back(log: SyncClient) -> None:
