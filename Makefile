@@ -26,7 +26,8 @@ PROCFILE ?= Procfile
 # The nodes that `make down` stops; empty: all.
 NODES :=
 nodes_in = $(shell sed -n 's/^\([A-Za-z0-9_-]*\):.*node\.sh .*/\1/p' $(1) 2>/dev/null)
-PLAIN_NODES := $(call nodes_in,$(PROCFILE))
+# A Procfile may start n1, n2 and n3 without node.sh.
+PLAIN_NODES := $(sort n1 n2 n3 $(call nodes_in,$(PROCFILE)))
 SHARD_NODES := $(filter-out $(PLAIN_NODES),$(call nodes_in,deploy/Procfile.shards))
 TLS_NODES := $(addsuffix -tls,$(call nodes_in,deploy/Procfile.tls))
 

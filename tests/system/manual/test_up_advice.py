@@ -62,3 +62,11 @@ def test_every_node_of_a_procfile_has_a_target(tmp_path):
     command = [*make, "spare-1", "PROCFILE=Own"]
     printed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
     assert "honcho -f Own start spare-1" in printed
+
+
+def test_usual_node_has_a_target_without_the_script(tmp_path):
+    (tmp_path / "Own").write_text("n1: exec distlog serve\n", "utf-8")
+    make = ["make", "-f", ROOT / "Makefile", "--old-file=.venv/installed", "--dry-run"]
+    command = [*make, "n1", "PROCFILE=Own"]
+    printed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
+    assert "honcho -f Own start n1" in printed
