@@ -7,10 +7,11 @@ import re
 import signal
 import socket
 import sys
+import threading
 import time
 import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
@@ -45,6 +46,8 @@ PREFIX_LENGTH_MAX = 100
 # A fault waits this long if the nodes need TLS or a login, and so do not show their progress.
 # A leader holds the commit of the last write back for 5 ms.
 COMMIT_WAIT_S = 0.01
+# How long a fault, or its end, tries to create or delete a topic that the test has not asked for.
+SPARE_TIMEOUT_S = 10.0
 
 
 class Cluster:
@@ -97,6 +100,10 @@ class Cluster:
         self._wiped: set[str] = set()
         self._has_tls = "tls_cert" in settings
         self._has_relays = len(self.names) > 1 and not self._has_tls
+        # A topic that was created for an outage, and that nobody has used; "" for none.
+        self._spare_topic = ""
+        # One thread may read `topic` while another ends an outage.
+        self._topic_lock = threading.RLock()
         self.renew_topic("test")
         self._supervisor = Supervisor()
         try:
@@ -135,11 +142,14 @@ class Cluster:
     def topic(self) -> str:
         """An empty topic that nobody else uses.  In pytest, each test has its own topic.
 
-        Its first use creates the topic.  Without a majority, the call that restores one does.
+        Its first use creates the topic.  That use may come during an outage.
         """
-        if not self._has_topic:
-            self._is_topic_due = True
-            self._create_due_topic()
+        with self._topic_lock:
+            if self._spare_topic == self._topic:
+                self._spare_topic = ""
+            if not self._has_topic:
+                self._is_topic_due = True
+                self._update_topics()
         return self._topic
 
     def renew_topic(self, prefix: str) -> None:
@@ -287,8 +297,9 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
-        self._await_commit()
-        for name in self._chosen(names):
+        chosen = self._chosen(names)
+        self._begin_fault(chosen)
+        for name in chosen:
             self._kill(name)
 
     def wipe(self, name: str) -> None:
@@ -308,7 +319,7 @@ class Cluster:
         if not _is_majority(set(members) - self._wiped - {name}, members):
             problem = f"{name} could never join again, because no majority would keep its files"
             raise InvalidRequest("name", problem)
-        self._await_commit()
+        self._begin_fault([name])
         self._erase(name)
 
     def restart(self, *names: str) -> None:
@@ -338,7 +349,7 @@ class Cluster:
                 problem = "needs a majority to join: first heal, resume or restart the others"
                 raise InvalidRequest("names", f"{name} {problem}")
             self._rejoin(name)
-        self._create_due_topic()
+        self._update_topics()
 
     def pause(self, *names: str) -> None:
         """Freeze the named nodes, like a machine that hangs.  Without names, freeze all nodes.
@@ -349,8 +360,9 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
-        self._await_commit()
-        for name in self._chosen(names):
+        chosen = self._chosen(names)
+        self._begin_fault(chosen)
+        for name in chosen:
             if name in self._running:
                 # First, so that `resume` knows of the pause even if this call is interrupted.
                 self._paused.add(name)
@@ -369,7 +381,7 @@ class Cluster:
             if name in self._paused:
                 self._supervisor.signal(name, signal.SIGCONT)
                 self._paused.remove(name)
-        self._create_due_topic()
+        self._update_topics()
 
     def isolate(self, *names: str) -> None:
         """Cut each named node off from all other nodes.  Without names, isolate all nodes.
@@ -386,7 +398,7 @@ class Cluster:
         self._require_relays("names")
         first = max(self._sides.values(), default=0) + 1
         alone = {name: side for side, name in enumerate(self._chosen(names), first)}
-        self._await_commit()
+        self._begin_fault(alone)
         self._set_sides(self._sides | alone)
 
     def split(self, *groups: Iterable[str]) -> None:
@@ -415,9 +427,10 @@ class Cluster:
         _largest, *others = sorted(filter(None, [rest, *listed]), key=len, reverse=True)
         if not others:
             raise InvalidRequest("groups", "a split needs at least two groups")
-        self._await_commit()
-        self._set_sides({name: side for side, group in enumerate(others, 1) for name in group})
-        self._create_due_topic()
+        sides = {name: side for side, group in enumerate(others, 1) for name in group}
+        self._begin_fault(sides)
+        self._set_sides(sides)
+        self._update_topics()
 
     def heal(self, *names: str) -> None:
         """End the isolation of the named nodes.  Without names, heal all nodes.
@@ -432,7 +445,7 @@ class Cluster:
         """
         healed = self._chosen(names)
         self._set_sides({name: side for name, side in self._sides.items() if name not in healed})
-        self._create_due_topic()
+        self._update_topics()
 
     def repair(self) -> None:
         """Undo all faults and changes of members.  The pytest fixtures do this before each test.
@@ -465,13 +478,25 @@ class Cluster:
         for name in self.names:
             if name in self._wiped:
                 self._rejoin(name)
-        self._create_due_topic()
+        self._update_topics()
 
     def close(self) -> None:
         """Kill all nodes, and remove their files."""
         self._supervisor.close()
         for port in self._ports.values():
             port.close()
+
+    def _begin_fault(self, lost: Collection[str]) -> None:
+        """Prepare for a fault that stops these nodes, or cuts them off."""
+        if self._keeps_majorities_without(()) and not self._keeps_majorities_without(lost):
+            self._create_spare_topic()
+        self._await_commit()
+
+    def _keeps_majorities_without(self, lost: Collection[str]) -> bool:
+        return all(
+            any(_is_majority(self._voting_with(name).difference(lost), names) for name in names)
+            for names in (self.shards[shard] for shard in self._topic_shards())
+        )
 
     def _await_commit(self) -> None:
         """Let the followers learn of the test's last write, before a fault cuts them off."""
@@ -486,18 +511,40 @@ class Cluster:
         if self._has_tls or not self._supervisor.ask("await_followers", with_followers):
             time.sleep(COMMIT_WAIT_S)
 
+    def _create_spare_topic(self) -> None:
+        """Create `topic` before an outage, in case the test first uses it during that outage.
+
+        Later is too late: if another thread ends the outage, a waiting write comes first.
+        """
+        with self._topic_lock:
+            if self._has_topic or self._spare_topic or self._has_tls:
+                return
+            self._spare_topic = self._topic
+            # Nodes that need a login refuse this.  Their tests do not use `topic`.
+            with suppress(NodeNotReady):
+                self._supervisor.ask("create_topic", self.address, self._topic, SPARE_TIMEOUT_S)
+                self._has_topic = True
+
+    def _update_topics(self) -> None:
+        """Delete the spare topic and create a due one, if their shards have majorities."""
+        with self._topic_lock:
+            has_work = self._spare_topic or self._is_topic_due
+            if not (has_work and all(map(self._has_majority, self._topic_shards()))):
+                return
+            if self._spare_topic:
+                self._delete_spare_topic()
+            if self._is_topic_due:
+                self._create_due_topic()
+
+    def _delete_spare_topic(self) -> None:
+        spare = self._spare_topic
+        self._spare_topic = ""
+        if spare == self._topic:
+            self._has_topic = False
+        with suppress(NodeNotReady):
+            self._supervisor.ask("delete_topic", self.address, spare, SPARE_TIMEOUT_S)
+
     def _create_due_topic(self) -> None:
-        """Create the topic if it is in use, and its shards have their majorities."""
-        if not self._is_topic_due:
-            return
-        placement = parse_placement(self._settings.get("default_shards", str(CONTROLLER)))
-        shards = [
-            shard
-            for shard in range(len(self.shards))
-            if shard == CONTROLLER or placement is None or shard in placement
-        ]
-        if not all(map(self._has_majority, shards)):
-            return
         # After a failure, only the next use tries again.
         self._is_topic_due = False
         if self._has_tls:
@@ -505,6 +552,15 @@ class Cluster:
             raise NodeNotReady("the cluster", "it refused a request of the test", problem)
         self._supervisor.ask("create_topic", self.address, self._topic)
         self._has_topic = True
+
+    def _topic_shards(self) -> list[int]:
+        """Return the shards that take part in creating a topic."""
+        placement = parse_placement(self._settings.get("default_shards", str(CONTROLLER)))
+        return [
+            shard
+            for shard in range(len(self.shards))
+            if shard == CONTROLLER or placement is None or shard in placement
+        ]
 
     def _on_disk(self, name: str, topic: str) -> list[NewRecord] | None:
         from distlog.testing.journal_records import journal_records

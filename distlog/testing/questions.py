@@ -30,11 +30,16 @@ APPLY_TIMEOUT_S = 2.0
 APPLY_INTERVAL_S = 0.002
 
 
-async def create_topic(addresses: str, name: str) -> None:
-    async with Client(addresses) as client:
+async def create_topic(addresses: str, name: str, timeout_s: float | None = None) -> None:
+    async with Client(addresses, timeout_s=timeout_s) as client:
         # An interrupted attempt may have succeeded.
         with suppress(TopicExists):
             await client.create_topic(name)
+
+
+async def delete_topic(addresses: str, name: str, timeout_s: float) -> None:
+    async with Client(addresses, timeout_s=timeout_s) as client:
+        await client.delete_topic(name)
 
 
 async def leader(addresses: str, deposed: list[str]) -> str:
@@ -193,6 +198,7 @@ QUESTIONS: dict[str, Callable[..., Coroutine[Any, Any, object]]] = {
     each.__name__: each
     for each in (
         create_topic,
+        delete_topic,
         leader,
         voters,
         remove_member,

@@ -105,6 +105,8 @@ def test_fault_waits_for_a_stalled_follower(distlog_cluster):
 @pytest.mark.slow
 def test_fault_asks_only_nodes_that_reach_each_other(monkeypatch):
     with cluster(3, shards=2) as nodes:
+        # Otherwise a fault would ask for this topic too.
+        _ = nodes.topic
         nodes.pause("n1")
         nodes.isolate("s1n1")
         asked = []

@@ -143,6 +143,29 @@ def test_unread_responses_are_skipped(distlog, monkeypatch):
         assert log.produce(distlog.topic, b"tea") == 0
 
 
+def test_topic_precedes_the_outage_that_first_uses_it(distlog):
+    distlog.renew_topic("unused")
+    distlog.kill()
+    name = distlog.topic
+    assert distlog._on_disk("n1", name) == [], "a write that waits for the restart needs it"
+    distlog.restart()
+    with SyncClient(distlog.address) as log:
+        assert log.produce(name, b"tea") == 0
+
+
+@pytest.mark.parametrize("is_next_test", [False, True])
+def test_outage_leaves_no_unused_topic(distlog, is_next_test):
+    distlog.renew_topic("unused")
+    with SyncClient(distlog.address) as log:
+        before = {each.name for each in log.list_topics()}
+        distlog.pause()
+        if is_next_test:
+            distlog.renew_topic("next")
+        distlog.resume()
+        assert {each.name for each in log.list_topics()} == before
+        assert log.produce(distlog.topic, b"tea") == 0
+
+
 def test_only_the_attribute_names_the_topic():
     def reads(nodes):
         return [nodes.topic for _ in range(2)]
