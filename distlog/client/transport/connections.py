@@ -131,7 +131,8 @@ class ClientConnection:
     # The content of the TLS files when the channel was made.
     certificates: object = None
     call_count: int = 0
-    # When the node answered last, on the loop's clock.
+    # When the channel was made, and when the node answered last, on the loop's clock.
+    opened_at: float = float("-inf")
     heard_at: float = float("-inf")
     # Whether new calls use another connection.
     is_given_up: bool = False
@@ -490,7 +491,17 @@ class Connections:
             self._give_up_if_silent(connection, began_at)
         elif now - began_at >= SILENCE_MIN_S and not connection.explains_delay(SILENCE_MIN_S, 0.0):
             self._note_timeout(connection)
-            self._give_up_if_silent(connection, began_at)
+            if not self._may_be_distant(connection, now):
+                self._give_up_if_silent(connection, began_at)
+
+    def _may_be_distant(self, connection: ClientConnection, now: float) -> bool:
+        """Return whether the handshakes of a new connection may have used up a call's timeout.
+
+        They take two round trips with TLS, so only a retry on the same connection reaches a distant
+        node.  The first connection gets no such retry, since a balancer may choose a better node.
+        """
+        is_new = now - connection.opened_at < IDENTIFY_TIMEOUT_S
+        return is_new and self.has_failed and self.last_responder is None
 
     def _note_timeout(self, connection: ClientConnection) -> None:
         if connection.line is not None and connection.line.may_move_unseen:
@@ -516,7 +527,8 @@ class Connections:
     def _connect(self, *, is_side: bool) -> ClientConnection:
         if self._lines is None:
             return ClientConnection(self._open_channel(channel_timeouts()))
-        assumes_unseen = not is_side and asyncio.get_running_loop().time() < self._unseen_until
+        now = asyncio.get_running_loop().time()
+        assumes_unseen = not is_side and now < self._unseen_until
         options = partial(channel_timeouts, allowance_s=self._lines.allowance_s)
         # A channel does not show its socket.  So it gets a timeout that no other socket of this
         # process has, by which `MarkedSocket` finds it.
@@ -525,7 +537,7 @@ class Connections:
             chosen = options(ping_timeout_s=UNSEEN_MAX_S if assumes_unseen else PING_TIMEOUT_S)
         else:
             chosen = options(mark_ms=socket.mark_ms, ping_timeout_s=PING_TIMEOUT_MAX_S)
-        connection = ClientConnection(self._open_channel(chosen), is_side, socket)
+        connection = ClientConnection(self._open_channel(chosen), is_side, socket, opened_at=now)
         connection.line = Line(
             connection, self._lines, self._note_slow, assumes_unseen=assumes_unseen
         )

@@ -25,6 +25,8 @@ class Forwarder:
         self.connection_count = 0
         # Bytes per second of each connection in each direction; None for no limit.
         self.rate: float | None = None
+        # How long a new connection takes to reach the node.
+        self.handshake_s = 0.0
         # Set when the current connections are dropped.
         # Each generation of connections has its own event.
         self._forgotten = asyncio.Event()
@@ -66,6 +68,8 @@ class Forwarder:
         self.connection_count += 1
         forgotten = self._forgotten
         assert self._target is not None
+        if self.handshake_s:
+            await asyncio.sleep(self.handshake_s)
         node_reader, node_writer = await asyncio.open_connection(*self._target)
         for source, sink in (reader, node_writer), (node_reader, writer):
             task = asyncio.create_task(self._pass_on(source, sink, forgotten))

@@ -10,6 +10,7 @@ import pytest
 
 from distlog.client import Client
 from distlog.client.transport import connections, lines
+from distlog.client.transport.routing import ASK_TIMEOUT_S
 from distlog.errors import Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.transport.forwarder import Forwarder
@@ -64,6 +65,15 @@ async def test_tail_leaves_a_frozen_node_behind_a_load_balancer(monkeypatch):
             await cluster.append_value(b"b")
             async with asyncio.timeout(30):
                 assert (await anext(follower)).value == b"b"
+
+
+@pytest.mark.slow
+async def test_client_reaches_a_distant_node() -> None:
+    """The handshakes of each new connection take longer than the first call may."""
+    async with behind_a_network() as (cluster, network, client):
+        network.handshake_s = 1.1 * ASK_TIMEOUT_S
+        await client.produce(b"a")
+        assert cluster.log == [b"a"]
 
 
 async def test_write_retries_after_silent_disconnect(monkeypatch: pytest.MonkeyPatch) -> None:
