@@ -1,4 +1,4 @@
-"""The ids of producers in a cluster with shards.
+"""The ids of producers in a cluster with shards, and the limit of an epoch.
 
     bits 58 to 61   the producer's home: the shard that gives out its epochs
     bit 57          always set, so that the id differs from all that came from a raft index
@@ -15,6 +15,8 @@ from random import Random
 RANDOM_BITS = 57
 HOME_SHIFT = 58
 HOME_MASK = 0xF
+# A shard stores the sequences of at most this many partitions for one epoch of a producer.
+EPOCH_PARTITION_COUNT_MAX = 1_000
 
 
 def new_id_at(shard: int, random: Random) -> int:

@@ -26,6 +26,7 @@ from distlog.errors import (
     ProducerFenced,
     ProducerUnknown,
 )
+from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX
 from distlog.state.entry import ProducerStamp
 from distlog.state.kafka_producers import LIMITS as KAFKA_LIMITS
 from distlog.state.kafka_producers import ROW_MARK as KAFKA_ROW_MARK
@@ -64,7 +65,7 @@ class ProducerLimits:
     # Windows of all producers together; most producers have one window.
     window_count_max: int = 200_000
     # Partitions that one producer may write to in one epoch.
-    partition_count_max: int = 1_000
+    partition_count_max: int = EPOCH_PARTITION_COUNT_MAX
     # An idle producer expires after this much replicated time: 7 days.
     idle_ms_max: int = 7 * 24 * 3600 * 1000
 

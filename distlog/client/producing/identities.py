@@ -38,14 +38,13 @@ from distlog.errors import (
     ProducerUnknown,
     WrongShard,
 )
+from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX
 
 Response = TypeVar(
     "Response", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse, log_pb2.TransactResponse
 )
 
 IDENTITY_COUNT_MAX = 16
-# The cluster stores the sequences of at most 1,000 topics for each producer.
-TOPIC_COUNT_MAX = 1000
 # The most appends of one transaction.  Other requests have a single append.
 APPEND_COUNT_MAX = 256
 # After these errors the cluster may expect another sequence than the identity has.
@@ -219,7 +218,7 @@ class IdentityPool:
         for log in logs:
             identity.sequences[log] += 1
         delivery.response = answer
-        if len(identity.sequences) + APPEND_COUNT_MAX <= TOPIC_COUNT_MAX:
+        if len(identity.sequences) + APPEND_COUNT_MAX <= EPOCH_PARTITION_COUNT_MAX:
             self._idle.append(identity)
         if not isinstance(answer, log_pb2.TransactResponse) and answer.partition != logs[0][1]:
             problem = (

@@ -7,6 +7,7 @@ After a final refusal, or `delivery_timeout_s` without progress on any shard, al
 records fail.  By default the producer then stops, so that it writes no record behind a missing one.
 Time in which the event loop stood still does not count.
 A record that a node finds too large fails alone, and the others are sent again in a new epoch.
+A new epoch also begins when a window has used up the partitions that one epoch may write to.
 
 The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
 The producer then continues with a new identity, unless the log may hold an unacknowledged record.
@@ -303,6 +304,8 @@ class Pipeline:
                     await self.look_up(self._response_timeout_s)
             elif isinstance(error, RecordTooLarge) and self._may_fail_alone(error, sender):
                 await self._drop_large_records(error, sender)
+            elif sender.window.needs_epoch and not self._is_in_doubt:
+                await self._begin_next_epoch()
             elif self._may_renew_identity(error):
                 await self._renew_identity(error)
             else:
@@ -336,7 +339,9 @@ class Pipeline:
         """Return how long to wait for the answers of other shards after one sender's error."""
         if isinstance(error, PartitionCountChanged):
             return 0.0
-        return self._delivery_timeout_s if _is_forgotten(error) else self._response_timeout_s
+        if _is_forgotten(error) or any(window.needs_epoch for window in self.windows):
+            return self._delivery_timeout_s
+        return self._response_timeout_s
 
     # --- Identities ---
 
@@ -350,11 +355,15 @@ class Pipeline:
             with contextlib.suppress(DistlogError):
                 await admit(home, self.producer_id, self.epoch, Deadline(self._response_timeout_s))
 
+    @property
+    def _is_in_doubt(self) -> bool:
+        """Whether the log may hold an unacknowledged block, which new sequences would repeat."""
+        return any(window.is_in_doubt for window in self.windows)
+
     def _may_renew_identity(self, error: DistlogError) -> bool:
         """Return whether the cluster has forgotten this producer, and a new identity is safe."""
         has_progressed = self._identity_renewed_at != self.acknowledged_count
-        is_in_doubt = any(window.is_in_doubt for window in self.windows)
-        return _is_forgotten(error) and has_progressed and not is_in_doubt
+        return _is_forgotten(error) and has_progressed and not self._is_in_doubt
 
     async def _renew_identity(self, error: DistlogError) -> None:
         """Take a new identity.  Raises the error if the cluster assigns none."""
@@ -369,6 +378,14 @@ class Pipeline:
             self.topic or DEFAULT_TOPIC,
             error,
         )
+
+    async def _begin_next_epoch(self) -> None:
+        """Go on with new sequences.  Raises ProducerFenced if another instance may have the id."""
+        next_epoch = self.epoch + 1
+        known_id = self.producer_id
+        await self._reopen(known_id)
+        if self.producer_id == known_id and self.epoch != next_epoch:
+            raise ProducerFenced(self.producer_id, self.epoch)
 
     async def _reopen(self, known_id: int, *, has_shards: bool = False) -> None:
         """Give all blocks the next epoch of `known_id`, or a new id if that is 0 or has no home."""
@@ -421,19 +438,14 @@ class Pipeline:
         refused = sender.window.first_block
         if self.stops_at_large_record or refused is None:
             return False
-        is_in_doubt = any(window.is_in_doubt for window in self.windows)
-        return refused.largest_size > error.size_max and not is_in_doubt
+        return refused.largest_size > error.size_max and not self._is_in_doubt
 
     async def _drop_large_records(self, error: RecordTooLarge, sender: Sender) -> None:
         """Fail the refused record and all that are certainly too large, and keep the others."""
         assert sender.window.first_block is not None, "a block was refused"
         size_max = min(error.size_max + FORM_SIZE_MAX, sender.window.first_block.largest_size - 1)
         # The node may still read blocks with the old sequences, so these need a new epoch.
-        next_epoch = self.epoch + 1
-        known_id = self.producer_id
-        await self._reopen(known_id)
-        if self.producer_id == known_id and self.epoch != next_epoch:
-            raise ProducerFenced(self.producer_id, self.epoch)
+        await self._begin_next_epoch()
         for each in self.senders.values():
             for block in each.window.take_all():
                 if block.largest_size <= size_max:

@@ -34,11 +34,12 @@ from distlog.errors import (
     DistlogError,
     OutcomeUnknown,
     OutOfSequence,
+    Overloaded,
     PartitionCountChanged,
     ShardUnavailable,
     WrongShard,
 )
-from distlog.records.producer_ids import home_of
+from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX, home_of
 
 # A new leader may briefly lag behind the old leader's acknowledgements, and answer OutOfSequence.
 # After this many such refusals in a row, records are really missing.
@@ -209,6 +210,8 @@ class Sender:
             acknowledged = self.window.acknowledged_count
             began_at = loop.time()
             error = await self._attempt()
+            if self.window.needs_epoch:
+                return Overloaded("partitions of one producer", EPOCH_PARTITION_COUNT_MAX)
             if not self._is_failing and self._routing.lines.slow_at > began_at:
                 # The time that blocks have spent on a slow line was no outage.
                 slow_at = self._routing.lines.slow_at - self._watch.stalled_s
@@ -326,6 +329,9 @@ class Sender:
                 continue
             block = None if self.is_halting and not window.is_in_doubt else window.take_next()
             if block is None:
+                if window.needs_epoch:
+                    stream.cancel("the next block needs a new epoch")
+                    return
                 if not has_lingered and self._linger_timer is None:
                     self._linger_timer = self._loop.call_at(self._linger_end, self._linger_over)
                 await wait_at_most(self._work, delay_s)

@@ -12,6 +12,8 @@ again.  So the log gets each block at most once and in order, however often a st
 acknowledged records of a partition are always a prefix of the produced records.
 
 Blocks get new sequences only with a new identity, and only if the log cannot hold any of them.
+An epoch has room for a limited number of partitions.  A block for one more partition waits until
+all blocks before it are acknowledged, and then goes on in the next epoch.
 When a partition moves, its blocks and its next sequence go to the window of its new shard.
 
 A refused block keeps its place, and the node refuses the blocks behind it in the same partition
@@ -39,6 +41,7 @@ from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import PREFIX_SIZE, Block
+from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX
 
 # The server remembers this many blocks of a producer in each partition.
 # With more in flight it could not recognise a repeat.
@@ -306,6 +309,8 @@ class Window:
         self._open: dict[int, OpenBlock] = {}
         # The next sequence, by partition.
         self._sequences: Counter[int] = Counter()
+        # The partitions to which a block was sent in this epoch.
+        self._sent_partitions: set[int] = set()
         # The memory of all unacknowledged records, in bytes.
         self.cost = 0
         # The bytes and the number of the blocks in flight.
@@ -542,7 +547,7 @@ class Window:
     def take_next(self) -> PendingBlock | None:
         """Return the next block to send, and count it as in flight.
 
-        Returns None if no block waits, or too much is in flight.
+        Returns None if no block waits, too much is in flight, or the epoch has no room for it.
         """
         count = self.in_flight_count
         if count == len(self._blocks) or count == STREAM_COUNT_MAX or self._refused:
@@ -550,13 +555,25 @@ class Window:
         block = self._blocks[count]
         if self._in_flight_counts[block.partition] == IN_FLIGHT_COUNT_MAX:
             return None
+        if not self._fits_epoch(block):
+            return None
         # A block larger than the limit is sent alone.
         if count and self._in_flight_size + len(block.request) > IN_FLIGHT_SIZE_MAX:
             return None
         self.in_flight_count += 1
         self._in_flight_counts[block.partition] += 1
         self._in_flight_size += len(block.request)
+        self._sent_partitions.add(block.partition)
         return block
+
+    def _fits_epoch(self, block: PendingBlock) -> bool:
+        sent = self._sent_partitions
+        return len(sent) < EPOCH_PARTITION_COUNT_MAX or block.partition in sent
+
+    @property
+    def needs_epoch(self) -> bool:
+        """Whether even the oldest block cannot be sent before the next epoch."""
+        return bool(self._blocks) and not self._fits_epoch(self._blocks[0])
 
     @property
     def unanswered_count(self) -> int:
@@ -664,6 +681,9 @@ class Window:
         self.next_sequence -= len(moved)
         target.next_sequence += len(moved)
         target._sequences[partition] = self._sequences.pop(partition, 0)
+        if partition in self._sent_partitions:
+            self._sent_partitions.remove(partition)
+            target._sent_partitions.add(partition)
 
     def begin_anew(self, producer_id: int, epoch: int) -> None:
         """Assign the unacknowledged blocks to a new producer identity, with sequences from 0."""
@@ -672,6 +692,7 @@ class Window:
         self._request.producer_id = producer_id
         self._request.producer_epoch = epoch
         self._sequences.clear()
+        self._sent_partitions.clear()
         for block in self._blocks:
             request = log_pb2.ProduceBatchRequest.FromString(block.request)
             request.producer_id = producer_id

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from distlog import partition_of
+from distlog.client.producing import window
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -12,6 +13,7 @@ from distlog.errors import (
     ProducerFenced,
     RecordTooLarge,
 )
+from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX
 from tests.simulation.shards.python_clients import any_client, values_in
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
@@ -41,6 +43,52 @@ async def test_added_partition_is_valid(shards, *, shard):
         nowait.produce_nowait(b"e", partition=2)
         with pytest.raises(PartitionNotFound):
             await nowait.flush()
+
+
+@one_node
+async def test_more_partitions_than_an_epoch_holds(cluster):
+    count = EPOCH_PARTITION_COUNT_MAX + 1
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=count)
+        async with client.producer("t") as producer:
+            offsets = [producer.produce_nowait(b"", partition=each) for each in range(count)]
+        assert [each.result() for each in offsets] == [0] * count
+        assert producer.epoch == 1
+
+
+@pytest.mark.seeds(20, sample=4)
+def test_new_epochs_keep_the_order_on_two_shards(seed, monkeypatch):
+    monkeypatch.setattr(window, "EPOCH_PARTITION_COUNT_MAX", 2)
+
+    async def story(shards):
+        random = shards.random
+        expected = {partition: [] for partition in range(7)}
+        async with any_client(shards) as client:
+            await client.create_topic("t", partition_count=7, shards="all")
+            async with client.producer("t", batch_record_count=random.choice((1, 5))) as producer:
+                for number in range(60):
+                    partition = random.randrange(7)
+                    expected[partition].append(b"%d" % number)
+                    await producer.produce(b"%d" % number, partition=partition)
+                    await asyncio.sleep(random.choice((0, 0, 0.001, 0.1)))
+            assert producer.epoch > 1
+            for partition, values in expected.items():
+                assert await values_in(client, partition=partition) == values
+
+    sharded(story, 2, seed=seed, node_count=1)
+
+
+@one_node
+async def test_full_epoch_does_not_undo_a_fence(cluster, *, monkeypatch):
+    monkeypatch.setattr(window, "EPOCH_PARTITION_COUNT_MAX", 1)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=2)
+        old = await client.producer("t")
+        await (await old.produce(b"old", partition=0))
+        async with client.producer("t", producer_id=old.producer_id):
+            with pytest.raises(ProducerFenced):
+                await (await old.produce(b"fenced", partition=1))
+        assert await values_in(client, partition=1) == []
 
 
 @one_node

@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Consumer, NewRecord, Record, partition_of
+from distlog.client.producing import window
 from distlog.client.producing.sender import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
@@ -56,9 +57,10 @@ async def read(consumer: Consumer, count: int) -> list[Record]:
     faults=FAULTS,
     keys=st.lists(st.none() | st.sampled_from([b"a", b"b", b"c", b""]), min_size=1, max_size=60),
     batch_record_count=st.integers(1, 8),
+    epoch_room=st.sampled_from([PARTITION_COUNT, 2, 1]),
 )
 def test_partitions_are_exact_under_any_faults(
-    faults: list[Fault], keys: list[bytes | None], batch_record_count: int
+    faults: list[Fault], keys: list[bytes | None], batch_record_count: int, epoch_room: int
 ) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
@@ -83,7 +85,9 @@ def test_partitions_are_exact_under_any_faults(
             assert producer.acknowledged_count == len(keys)
             assert cluster.wrong_repeats == []
 
-    run(scenario())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(window, "EPOCH_PARTITION_COUNT_MAX", epoch_room)
+        run(scenario())
 
 
 async def test_keyless_records_are_spread_in_batches() -> None:
