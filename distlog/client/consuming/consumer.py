@@ -37,6 +37,7 @@ from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import AsyncLoop
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
+from distlog.client.consuming.reader_turns import ReaderTurns
 from distlog.client.consuming.time_search import search_time
 from distlog.client.delays import moment_ms
 from distlog.client.environment import wall_time_s
@@ -126,8 +127,8 @@ class Consumer:
         self._is_cut_off = False
         # By partition.
         self._readers: dict[int, PartitionReader] = {}
-        # With several partitions: a task for each reader that waits for its next batch.
-        self._tasks: dict[int, asyncio.Task[Batch | PartitionCount | None]] = {}
+        # Runs the readers, if there are several or a call has a timeout.
+        self._turns = ReaderTurns()
         # Closes the readers if the program drops the consumer; None before the first use.
         self._finalizer: finalize[..., Consumer] | None = None
         # The current batch, its remaining records, and the last returned record.
@@ -392,7 +393,7 @@ class Consumer:
         FORKS.opened(self)
         if self._finalizer is None:
             loop = asyncio.get_running_loop()
-            close = partial(_close_readers, self._readers, self._tasks)
+            close = partial(_close_readers, self._readers, self._turns)
             self._finalizer = finalize(self, call_soon, loop, close)
             self._finalizer.atexit = False
         if self._start or self._end:
@@ -483,14 +484,14 @@ class Consumer:
                         self._starts[found.partition] = found.wanted.stop
                     return found
                 # The batch may reach beyond the end, so new readers must fetch it again.
-                _close_readers(self._readers, self._tasks)
+                _close_readers(self._readers, self._turns)
                 self._open_first()
         return None if self.is_closed else await self._next_of_any()
 
     async def _pass_time(self) -> None:
         """Open new readers, because the clock has reached the start or the end."""
         await self._find_offsets()
-        _close_readers(self._readers, self._tasks)
+        _close_readers(self._readers, self._turns)
         self._open_first()
 
     def _open_all(self, count: PartitionCount) -> None:
@@ -523,6 +524,7 @@ class Consumer:
             counts_partitions=self._partition is None and partition == 0,
         )
         self._readers[partition] = reader
+        self._turns.add(reader)
         batches = (self._batch, *self._arrived)
         if not any(batch and batch.partition == partition for batch in batches):
             self._positions[partition] = reader.next_offset
@@ -531,25 +533,11 @@ class Consumer:
         """Return the first batch that arrives from any partition; None when all have ended."""
         # A timeout of `take` must not cancel the reader, which may be connecting or pausing.
         is_timed = self._waiting is not None and self._waiting[1].when() is not None
-        if len(self._readers) == 1 and not (is_timed or self._tasks):
+        if len(self._readers) == 1 and not (is_timed or self._turns.has_tasks):
             (reader,) = self._readers.values()
             return await reader.next()
-        while True:
-            for partition, reader in self._readers.items():
-                # The partition that was just served gets a new task, and so comes last.
-                if partition not in self._tasks and not reader.is_at_end:
-                    self._tasks[partition] = asyncio.create_task(reader.next())
-            if not self._tasks:
-                return None
-            # `asyncio.wait` yields even for a finished task, and a timeout of 0 would cancel it.
-            if not (is_timed and any(task.done() for task in self._tasks.values())):
-                await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
-            if self.is_closed:
-                return None
-            ready = next(partition for partition, task in self._tasks.items() if task.done())
-            found = self._tasks.pop(ready).result()
-            if found is not None:
-                return found
+        # A timeout of 0 would cancel a call that yields.
+        return await self._turns.next(yields=not is_timed)
 
     def _advance(self, batch: Batch | None) -> None:
         """Finish the current batch, and move the position behind `batch` if one is given."""
@@ -584,7 +572,7 @@ class Consumer:
         self._end_wait()
         if self._finalizer is not None:
             self._finalizer.detach()
-        _close_readers(self._readers, self._tasks)
+        _close_readers(self._readers, self._turns)
 
     async def __aenter__(self) -> Self:
         if (self._start or self._end) and not self.is_closed:
@@ -600,15 +588,8 @@ class Consumer:
         self.close()
 
 
-def _close_readers(
-    readers: dict[int, PartitionReader],
-    tasks: dict[int, asyncio.Task[Batch | PartitionCount | None]],
-) -> None:
-    for task in tasks.values():
-        if not task.cancel() and not task.cancelled():
-            # Marks the exception as retrieved.
-            task.exception()
-    tasks.clear()
+def _close_readers(readers: dict[int, PartitionReader], turns: ReaderTurns) -> None:
+    turns.clear()
     for reader in readers.values():
         reader.close()
     readers.clear()

@@ -26,6 +26,7 @@ import itertools
 import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from functools import partial
 from random import Random
 from typing import NoReturn
 
@@ -52,6 +53,7 @@ from distlog.client.transport.shards import (
     is_unaccepted,
     view_of,
 )
+from distlog.client.transport.shared_calls import SharedCalls
 from distlog.client.values import Server
 from distlog.errors import (
     DistlogError,
@@ -141,6 +143,8 @@ class Routing:
         self._verified: dict[MemberName, float] = {}
         # When each node last let `GetServers` time out, on the loop's clock.
         self._silent_at: dict[MemberName, float] = {}
+        # The questions that every reader would otherwise ask before it opens its stream.
+        self._shared = SharedCalls()
         self.pool = pool or NodePool()
         self.book = self.pool.book
         self.book.given = self._given
@@ -343,7 +347,7 @@ class Routing:
         now = asyncio.get_running_loop().time()
         is_stale = name not in self._verified or now - self._verified[name] > POLL_AGE_MAX_S
         if is_stale or not self.pool.is_confirmed(node):
-            await self.servers(target)
+            await self._shared.run(("verify", target), partial(self.servers, target))
             node = self._node(target)
         if self.shards.by_number and not self._may_be_own(name):
             problem = f"it is not a node of shard {self.shard}"
@@ -665,7 +669,7 @@ class Routing:
         """Learn the other nodes once, so that the client can continue without the given nodes."""
         if not self._announced:
             with contextlib.suppress(DistlogError):
-                await self.ask_all()
+                await self._shared.run("learn", self.ask_all)
 
     async def _ask(self, targets: Sequence[NameOrAddress]) -> tuple[list[list[Server]], list[str]]:
         self.pool.check_use()

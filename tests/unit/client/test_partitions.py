@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Consumer, NewRecord, Record, partition_of
+from distlog.client.consuming.partition_reader import PartitionReader
 from distlog.client.producing import window
 from distlog.client.producing.sender import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
@@ -267,6 +268,25 @@ async def test_generator_batch_is_partitioned_by_key() -> None:
 
 
 # --- Reading ---
+
+
+async def test_work_for_a_partition_ignores_their_number(monkeypatch) -> None:
+    count = 60
+    looks = []
+    is_at_end = PartitionReader.is_at_end.fget
+    counted = property(lambda reader: looks.append(reader) or is_at_end(reader))
+    monkeypatch.setattr(PartitionReader, "is_at_end", counted)
+    async with FakeCluster() as cluster:
+        async with client_of(cluster) as client:
+            await client.create_topic("orders", partition_count=count)
+        for partition in range(count):
+            cluster.fill([b"tea"], "orders", partition)
+        async with client_of(cluster) as client:
+            starts = dict.fromkeys(range(count), 0)
+            consumer = client.consume("orders", start=starts, end=dict.fromkeys(starts, 1))
+            assert sorted([record.partition async for record in consumer]) == list(starts)
+        assert sum(node.calls.count("GetServers") for node in cluster.nodes) < count
+    assert len(looks) < 10 * count
 
 
 async def test_consumer_reads_all_partitions_and_resumes() -> None:
