@@ -1,7 +1,7 @@
 """Programs that measure queues and Celery.
 
 `python -m benchmarks.queues` compares queues with the other `systems`: Kafka's share groups and
-NATS JetStream.
+NATS JetStream.  Its processes run `worker`.
 
 ordered         ordered queues beside unordered ones and groups; blocked jobs; the list of jobs
 celery_brokers  Celery on distlog, RabbitMQ and Redis; writes a table of docs/reference/celery.md

@@ -36,6 +36,7 @@ from benchmarks.harness.processes import resident_mb
 from benchmarks.harness.program import Bench, Section, run
 from benchmarks.kafka.transactions import in_turns
 from benchmarks.queues.systems import DistlogQueue, ShareGroup, System, nats_cluster
+from benchmarks.queues.worker import work
 from distlog import Client
 
 DISTLOG = "distlog"
@@ -56,31 +57,11 @@ DUE_SPAN_S = 10.0
 # The time for writing and reading a delayed job, with a wide margin.
 PREPARATION_S = 100e-6
 WEEK_S = 7 * 86_400
-# A worker that has had no job for this long reports.
-IDLE_S = 0.25
 NAMES = (f"jobs-{number}" for number in count())
 
 
 def job(due_at: float = 0.0) -> bytes:
     return repr(due_at).encode().ljust(JOB_SIZE)
-
-
-def work(system: System, name: str, pipe: Connection) -> None:
-    """At each True, work until no job comes.
-
-    Report their number, the time of the last confirmation, and how late the timed ones came.
-    """
-    with system.worker(name) as step:
-        while pipe.recv():
-            done_count = 0
-            done_at = 0.0
-            late_s = []
-            while (found := step(IDLE_S))[1]:
-                done_count = done_count + len(found[1])
-                done_at = time.monotonic()
-                if float(found[1][0]):
-                    late_s += [found[0] - float(each) for each in found[1]]
-            pipe.send((done_count, done_at, late_s))
 
 
 class Crew:
