@@ -8,8 +8,6 @@ is slow.
 
 from __future__ import annotations
 
-import ast
-import inspect
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, suppress
@@ -155,6 +153,9 @@ def _running(
 
 
 def _prepared(cluster: Cluster, request: pytest.FixtureRequest) -> Cluster:
+    from distlog.errors import NodeNotReady
+    from distlog.testing.source_code import names_topic
+
     # None if the project has overridden the fixture that starts the nodes.
     started_with = request.config.stash.get(STARTED_WITH, {}).get(cluster)
     if started_with is not None and started_with != request.getfixturevalue("distlog_settings"):
@@ -165,38 +166,8 @@ def _prepared(cluster: Cluster, request: pytest.FixtureRequest) -> Cluster:
         )
     cluster.renew_topic(request.node.name)
     cluster.repair()
-    if _names_topic(getattr(request, "function", None)):
-        from distlog.errors import NodeNotReady
-
+    if names_topic(getattr(request, "function", None)):
         # Nodes with TLS or logins refuse.  Their tests mean the `topic` of something else.
         with suppress(NodeNotReady):
             _ = cluster.topic
     return cluster
-
-
-def _names_topic(test: Any) -> bool:
-    """Tell whether a test's code reads the `topic` of a fixture, or calls `produce_once`.
-
-    Such a test gets its topic before it begins, because it may lose the majority first.  Other
-    tests must find no topic that they have not created.
-    """
-    try:
-        source = inspect.getsource(test)
-        # The source of a method is indented.
-        nodes = list(ast.walk(ast.parse(f"if True:\n{source}" if source[0].isspace() else source)))
-    except (OSError, SyntaxError, TypeError):
-        return False
-    # Kafka's clients have a method `topic`.
-    called = {each.func for each in nodes if isinstance(each, ast.Call)}
-    attributes = [each for each in nodes if isinstance(each, ast.Attribute)]
-    # Records and jobs have an attribute `topic` too.
-    owners = {
-        ast.unparse(each.value).partition(".")[0]
-        for each in attributes
-        if each.attr == "topic" and each not in called
-    }
-    fixtures = set(inspect.signature(test).parameters)
-    for each in nodes:
-        if isinstance(each, ast.Assign) and ast.unparse(each.value) in fixtures:
-            fixtures.update(map(ast.unparse, each.targets))
-    return bool(owners & fixtures) or any(each.attr == "produce_once" for each in attributes)

@@ -30,6 +30,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from distlog.testing.source_code import syntax_tree
 from tests.support.paths import DATA, ROOT
 
 PACKAGE = "distlog"
@@ -182,7 +183,7 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
         cached = self.source / f"{fullname}.{sys.implementation.cache_tag}"
         if not cached.exists():
             path = self._path(fullname)
-            tree = _Renamed(self._package).visit(ast.parse(self.get_source(fullname), path))
+            tree = _Renamed(self._package).visit(syntax_tree(self.get_source(fullname)))
             written = cached.with_suffix(f".{os.getpid()}")
             written.write_bytes(marshal.dumps(compile(tree, path, "exec", dont_inherit=True)))
             written.rename(cached)

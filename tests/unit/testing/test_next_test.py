@@ -1,5 +1,7 @@
 """A test of another project harms no later test, and its failure shows the logs of the nodes."""
 
+import ast
+import gc
 import re
 import subprocess
 import sys
@@ -8,8 +10,8 @@ import pytest
 
 from distlog import SyncClient
 from distlog.testing import node
+from distlog.testing.source_code import names_topic
 from distlog.testing.supervisor import Supervisor
-from distlog.testing_plugin import _names_topic
 
 # Each test first checks what the one before it has left.
 PROJECT = """
@@ -184,4 +186,22 @@ def test_only_the_attribute_names_the_topic():
         return [record.topic for record in log.consume("orders")]
 
     tests = (reads, writes_once, renames, means_others, means_records, None)
-    assert [_names_topic(each) for each in tests] == [True, True, True, False, False, False]
+    assert [names_topic(each) for each in tests] == [True, True, True, False, False, False]
+
+
+def test_garbage_that_logs_a_traceback_fails_no_test():
+    def reads(nodes):
+        return nodes.topic
+
+    def parse_like_a_traceback(*_):
+        ast.parse("sys.exit(0)")
+
+    thresholds = gc.get_threshold()
+    gc.callbacks.append(parse_like_a_traceback)
+    gc.set_threshold(1, 1_000_000, 1_000_000)
+    try:
+        assert names_topic(reads)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(parse_like_a_traceback)
+    assert gc.isenabled()
