@@ -1,24 +1,23 @@
-"""Nodes for tests: their addresses, a topic for each test, and faults to inject."""
+"""Nodes for tests: their addresses, their records, and faults to inject."""
 
 from __future__ import annotations
 
 import os
-import re
 import signal
 import socket
 import sys
-import threading
 import time
 import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from distlog.base.shard_roles import CONTROLLER
-from distlog.errors import InvalidRequest, NodeNotReady, TopicNotFound, Unreachable
+from distlog.errors import InvalidRequest, TopicNotFound, Unreachable
 from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.state.shards.placement_text import parse_placement
+from distlog.testing.fresh_topic import FreshTopic
 from distlog.testing.supervisor import Supervisor
 
 if TYPE_CHECKING:
@@ -40,14 +39,9 @@ CLUSTER_SETTINGS = {
     "election_timeout_max_s": "0.6",
     "heartbeat_interval_s": "0.08",
 }
-# Characters that topic names cannot contain, and how much of a test's name to use.
-UNUSUAL = re.compile(r"[^A-Za-z0-9._-]+")
-PREFIX_LENGTH_MAX = 100
 # A fault waits this long if the nodes need TLS or a login, and so do not show their progress.
 # A leader holds the commit of the last write back for 5 ms.
 COMMIT_WAIT_S = 0.01
-# How long a fault, or its end, tries to create or delete a topic that the test has not asked for.
-SPARE_TIMEOUT_S = 10.0
 
 
 class Cluster:
@@ -100,12 +94,10 @@ class Cluster:
         self._wiped: set[str] = set()
         self._has_tls = "tls_cert" in settings
         self._has_relays = len(self.names) > 1 and not self._has_tls
-        # A topic that was created for an outage, and that nobody has used; "" for none.
-        self._spare_topic = ""
-        # One thread may read `topic` while another ends an outage.
-        self._topic_lock = threading.RLock()
-        self.renew_topic("test")
         self._supervisor = Supervisor()
+        self._topic = FreshTopic(
+            self._supervisor, self.address, self._can_change_topics, has_tls=self._has_tls
+        )
         try:
             if self._has_relays:
                 self._start_relays()
@@ -144,13 +136,7 @@ class Cluster:
 
         Its first use creates the topic.  That use may come during an outage.
         """
-        with self._topic_lock:
-            if self._spare_topic == self._topic:
-                self._spare_topic = ""
-            if not self._has_topic:
-                self._is_topic_due = True
-                self._update_topics()
-        return self._topic
+        return self._topic.use()
 
     def renew_topic(self, prefix: str) -> None:
         """Change `topic` to a new topic, whose name begins with `prefix`.
@@ -160,11 +146,7 @@ class Cluster:
         """
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be a str, not {prefix!r}")
-        usual = UNUSUAL.sub("-", prefix).strip("-")[:PREFIX_LENGTH_MAX]
-        self._topic = f"{usual}-{os.urandom(4).hex()}"
-        # Whether the topic exists, and whether it is in use but waits for a majority.
-        self._has_topic = False
-        self._is_topic_due = False
+        self._topic.renew(prefix)
 
     @property
     def leader(self) -> str:
@@ -231,7 +213,7 @@ class Cluster:
         if records is not None:
             return records
         others = (self._on_disk(each, wanted) for each in self.names if each != name)
-        if wanted != self._topic and all(each is None for each in others):
+        if wanted != self._topic.name and all(each is None for each in others):
             raise TopicNotFound(wanted)
         return []
 
@@ -349,7 +331,7 @@ class Cluster:
                 problem = "needs a majority to join: first heal, resume or restart the others"
                 raise InvalidRequest("names", f"{name} {problem}")
             self._rejoin(name)
-        self._update_topics()
+        self._topic.update()
 
     def pause(self, *names: str) -> None:
         """Freeze the named nodes, like a machine that hangs.  Without names, freeze all nodes.
@@ -381,7 +363,7 @@ class Cluster:
             if name in self._paused:
                 self._supervisor.signal(name, signal.SIGCONT)
                 self._paused.remove(name)
-        self._update_topics()
+        self._topic.update()
 
     def isolate(self, *names: str) -> None:
         """Cut each named node off from all other nodes.  Without names, isolate all nodes.
@@ -430,7 +412,7 @@ class Cluster:
         sides = {name: side for side, group in enumerate(others, 1) for name in group}
         self._begin_fault(sides)
         self._set_sides(sides)
-        self._update_topics()
+        self._topic.update()
 
     def heal(self, *names: str) -> None:
         """End the isolation of the named nodes.  Without names, heal all nodes.
@@ -445,7 +427,7 @@ class Cluster:
         """
         healed = self._chosen(names)
         self._set_sides({name: side for name, side in self._sides.items() if name not in healed})
-        self._update_topics()
+        self._topic.update()
 
     def repair(self) -> None:
         """Undo all faults and changes of members.  The pytest fixtures do this before each test.
@@ -478,7 +460,7 @@ class Cluster:
         for name in self.names:
             if name in self._wiped:
                 self._rejoin(name)
-        self._update_topics()
+        self._topic.update()
 
     def close(self) -> None:
         """Kill all nodes, and remove their files."""
@@ -489,7 +471,7 @@ class Cluster:
     def _begin_fault(self, lost: Collection[str]) -> None:
         """Prepare for a fault that stops these nodes, or cuts them off."""
         if self._keeps_majorities_without(()) and not self._keeps_majorities_without(lost):
-            self._create_spare_topic()
+            self._topic.prepare_outage()
         self._await_commit()
 
     def _keeps_majorities_without(self, lost: Collection[str]) -> bool:
@@ -511,47 +493,8 @@ class Cluster:
         if self._has_tls or not self._supervisor.ask("await_followers", with_followers):
             time.sleep(COMMIT_WAIT_S)
 
-    def _create_spare_topic(self) -> None:
-        """Create `topic` before an outage, in case the test first uses it during that outage.
-
-        Later is too late: if another thread ends the outage, a waiting write comes first.
-        """
-        with self._topic_lock:
-            if self._has_topic or self._spare_topic or self._has_tls:
-                return
-            self._spare_topic = self._topic
-            # Nodes that need a login refuse this.  Their tests do not use `topic`.
-            with suppress(NodeNotReady):
-                self._supervisor.ask("create_topic", self.address, self._topic, SPARE_TIMEOUT_S)
-                self._has_topic = True
-
-    def _update_topics(self) -> None:
-        """Delete the spare topic and create a due one, if their shards have majorities."""
-        with self._topic_lock:
-            has_work = self._spare_topic or self._is_topic_due
-            if not (has_work and all(map(self._has_majority, self._topic_shards()))):
-                return
-            if self._spare_topic:
-                self._delete_spare_topic()
-            if self._is_topic_due:
-                self._create_due_topic()
-
-    def _delete_spare_topic(self) -> None:
-        spare = self._spare_topic
-        self._spare_topic = ""
-        if spare == self._topic:
-            self._has_topic = False
-        with suppress(NodeNotReady):
-            self._supervisor.ask("delete_topic", self.address, spare, SPARE_TIMEOUT_S)
-
-    def _create_due_topic(self) -> None:
-        # After a failure, only the next use tries again.
-        self._is_topic_due = False
-        if self._has_tls:
-            problem = "`topic` needs nodes without TLS: create a topic with your own client"
-            raise NodeNotReady("the cluster", "it refused a request of the test", problem)
-        self._supervisor.ask("create_topic", self.address, self._topic)
-        self._has_topic = True
+    def _can_change_topics(self) -> bool:
+        return all(map(self._has_majority, self._topic_shards()))
 
     def _topic_shards(self) -> list[int]:
         """Return the shards that take part in creating a topic."""
@@ -630,7 +573,7 @@ class Cluster:
         for name in self.names:
             self._erase(name)
         self._wiped.clear()
-        self._has_topic = False
+        self._topic.forget()
         self._start(self.names)
         problem = "a test has destroyed the majority of the voters, so the nodes have started empty"
         warnings.warn(problem, RuntimeWarning, stacklevel=3)
