@@ -21,6 +21,7 @@ from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, TopicRange
 from distlog.client.admin import list_available
+from distlog.client.loop_watch import LoopWatch
 from distlog.errors import InvalidRequest, causes
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each, together
@@ -54,6 +55,8 @@ GATHER_S = 0.1
 SYNCED_INTERVAL_MS = 600_000
 # A copy that keeps up is caught up at least this often.
 STEADY_INTERVAL_MS = 15_000
+# A command that has stood still for this long may have missed an outage of the source.
+STALL_MAX_S = 2.0
 
 
 class Goal(NamedTuple):
@@ -123,6 +126,9 @@ class TopicCopier:
         # The bytes of the batches that the target has acknowledged.
         self.copied_size = 0
         self.surveyed_at = clock.monotonic()
+        self._watch = LoopWatch(is_needed=lambda: bool(self.copies))
+        # The watch's total at the end of the last read.
+        self._stalled_s = 0.0
 
     @property
     def is_caught_up(self) -> bool:
@@ -201,6 +207,7 @@ class TopicCopier:
         self._warn_of_tombstones(source, here, now_ms)
         has_id = has_topic_id(stored_id) and has_topic_id(source.source_id)
         copy = self.copies.setdefault(name, TopicCopy(source, _configs_of(here), has_id))
+        self._watch.begin()
         copy.source = replace(source, source_id=stored_id)
         copy.goal = copy.goal or Goal(now_ms, source.ends)
         await self._configure(copy, settings)
@@ -340,6 +347,7 @@ class TopicCopier:
 
     async def _read_into(self, parts: list[ReadBatches]) -> None:
         reading = await self._reader.read()
+        await self._drop_after_stall()
         for name, error in reading.errors.items():
             await self._fail(name, error)
         # The library reads on in a new topic that has the name of a deleted one.
@@ -352,6 +360,14 @@ class TopicCopier:
         parts += reading.parts
         if reading.is_drained:
             await asyncio.sleep(GATHER_S)
+
+    async def _drop_after_stall(self) -> None:
+        """Have the last records compared again, for the source may have returned with others."""
+        before_s = self._stalled_s
+        self._stalled_s = self._watch.stalled_s
+        if self._stalled_s - before_s >= STALL_MAX_S:
+            for name in list(self.copies):
+                await self._fail(name, TimeoutError("the command has stood still"))
 
     async def _append(self, part: ReadBatches) -> None:
         name, number = part.partition

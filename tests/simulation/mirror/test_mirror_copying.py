@@ -136,6 +136,23 @@ async def test_truncated_source_stops_the_topic(sites, *, gap, grows_again):
 
 
 @run_by(simulated)
+async def test_frozen_command_notices_a_source_that_has_gone_back(sites):
+    log = sites.source.create("t")
+    log.append(b"a", b"b")
+    other = sites.source.create("other")
+    async with sites.running():
+        await asyncio.sleep(1)
+        log.cut(0, 1)
+        log.append(b"instead", b"later")
+        other.append(b"new")
+        asyncio.get_running_loop().advance(3)
+        await asyncio.sleep(11)
+    assert sites.count("topic t has stopped: the source has lost records") == 1
+    assert await sites.values("t") == {0: b"a", 1: b"b"}
+    await sites.assert_equal("other")
+
+
+@run_by(simulated)
 async def test_compacted_last_record_is_no_difference(sites):
     log = sites.source.create("t")
     log.append(b"a", b"b")
