@@ -245,7 +245,8 @@ async def fail_over(
 
     listed, unavailable = await list_available(client)
     mirrors = [each for each in listed if MIRROR_SOURCE in each.configs and is_selected(each.name)]
-    if not mirrors:
+    unknown = list(filter(is_selected, unavailable))
+    if not mirrors and not unknown:
         report.warn("found no mirror topic: unless all are promoted, check --server and --topics")
     for topic in mirrors:
         if synced := topic.configs.get(MIRROR_SYNCED):
@@ -258,7 +259,7 @@ async def fail_over(
     for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
         report.warn(problem)
     failures = await _promote_topics(client, mirrors, clock, report)
-    for name in filter(is_selected, unavailable):
+    for name in unknown:
         failures.append(f"topic {name} may still be a mirror: one of its shards is down")
     return failures
 

@@ -166,3 +166,15 @@ async def test_failover_without_mirrors_warns(sites):
     mirror = sites.mirror()
     assert await fail_over(sites.client, mirror.options, sites.clock, mirror.report) == []
     assert sites.count("found no mirror topic")
+
+
+@run_by(simulated)
+async def test_failover_blames_only_the_shard_that_is_down(sites, *, monkeypatch):
+    async def list_available(_client):
+        return [], {"t": None}
+
+    monkeypatch.setattr("distlog.mirror.promotion.list_available", list_available)
+    mirror = sites.mirror()
+    failures = await fail_over(sites.client, mirror.options, sites.clock, mirror.report)
+    assert failures == ["topic t may still be a mirror: one of its shards is down"]
+    assert not sites.count("found no mirror topic")
