@@ -117,6 +117,8 @@ class DirectorySurvey:
     # Faults outside the logs and the journal, which have lists of their own.
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    # Whether the node stopped while it replaced its state.  Its files then need not fit together.
+    is_switching: bool = False
 
     @property
     def shard(self) -> int:
@@ -197,9 +199,10 @@ def _check_install_marker(
     disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory
 ) -> None:
     if disk.exists(f"{directory.incoming_path}/switch"):
+        directory_survey.is_switching = True
         directory_survey.notes.append(
             f"{directory.incoming_path}: the node stopped while it replaced its state by a copied "
-            "one. Its next start completes this. Start it before you act on the other faults"
+            "one. Its next start completes this"
         )
 
 

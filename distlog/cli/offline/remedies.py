@@ -31,6 +31,8 @@ def remedy_of(fault: Fault, directory_survey: DirectorySurvey) -> str:
         )
     if fault.invariant == Invariant.JOURNAL_PAIRED:
         return "do what the fault says, then verify again"
+    if directory_survey.is_switching:
+        return "start the node, which completes its copy. Then stop it, and verify again"
     is_in_mark = fault.invariant == Invariant.MARK_FITS and fault.path.endswith(f"/{MARK_NAME}")
     if fault.invariant == Invariant.MARK_READABLE or is_in_mark:
         return "start the node: it does not need the mark, and writes it again"

@@ -42,6 +42,17 @@ def test_healthy_directory_passes_unchanged(node: Path, log_path: Path, capsys: 
         assert tree(path) == before
 
 
+def test_half_replaced_state_needs_only_a_start(node: Path, capsys: Capture) -> None:
+    group = node / "groups" / "0"
+    (group / "incoming").mkdir(exist_ok=True)
+    (group / "incoming" / "switch").touch()
+    shutil.rmtree(group / "topics")
+    code, shown = json_of(capsys, "verify", str(node))
+    assert code == 1
+    remedies = {fault["remedy"] for fault in shown["directories"][0]["faults"]}
+    assert remedies == {"start the node, which completes its copy. Then stop it, and verify again"}
+
+
 @pytest.mark.parametrize("suffix", ["log", "idx", "batch"])
 def test_verify_names_file_byte_offset_and_remedy(
     log_path: Path, capsys: Capture, suffix: str
