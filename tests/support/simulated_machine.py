@@ -63,6 +63,7 @@ class SimulatedWorker:
         future: asyncio.Future[Any] = self._loop.create_future()
         delay_s = self._machine.disk_delay_s() + self._machine.extra_delay_s(self._disk)
         self._free_at = max(self._free_at, self._loop.time()) + delay_s
+        self._machine.busy_until = max(self._machine.busy_until, self._free_at)
         self._loop.call_at(self._free_at, self._arrive, partial(self._run, future, function, args))
         return future
 
@@ -128,6 +129,8 @@ class Machine:
         self.hanging_disks: set[str] = set()
         # For each very slow disk, the range of seconds that a sync takes.
         self.sync_times_s: dict[str, tuple[float, float]] = {}
+        # When the last job of its workers ends, on the loop's clock, unless a disk hangs.
+        self.busy_until = 0.0
         # A test has destroyed durable data on this disk, so the node may lack it.
         self.is_disk_damaged = False
         # The version of the next node that starts here; None: this version.
@@ -489,7 +492,7 @@ class Machine:
         self.disk.capacity = self.disk.used + left
 
     def mend_disks(self) -> None:
-        """Let disks that hang or are very slow answer at once again."""
+        """Let the disks answer at once again.  A slow job that has begun keeps its duration."""
         self.hanging_disks.clear()
         self.sync_times_s.clear()
 

@@ -50,7 +50,8 @@ async def hang_disks(cluster: SimulatedCluster) -> None:
             await asyncio.sleep(FAULT_S)
             for victim in victims:
                 victim.mend_disks()
-            # The majority of the next round must be healthy, so all nodes catch up first.
+            # The majority of the next round must be healthy, so slow syncs end and all catch up.
+            await asyncio.sleep(max(each.busy_until for each in victims) - cluster.loop.time())
             await writer.check_all_nodes()
     if writer.longest_pause_s > PAUSE_MAX_S:
         cluster.watch.fail(
