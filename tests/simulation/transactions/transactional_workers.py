@@ -157,6 +157,8 @@ class Link:
                     return {}
                 frame = await self._connection.call(data)
         except (OSError, TimeoutError):
+            # Otherwise the next request would get the late response to this one.
+            self.close()
             frame = b""
         return decoded(SCHEMAS[api], version, frame) if frame else {}
 
