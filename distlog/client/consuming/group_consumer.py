@@ -24,7 +24,6 @@ from collections.abc import (
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
-from weakref import finalize
 
 from distlog.client.arguments import Duration, check_texts, check_type
 from distlog.client.batches import Batch
@@ -32,6 +31,7 @@ from distlog.client.consuming.consumer import EARLIEST, LATEST, take_timeout_s
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
 from distlog.client.consuming.loops import AsyncLoop
+from distlog.client.dropping import when_dropped
 from distlog.client.group_values import (
     TopicPartition,
     check_record_count_max,
@@ -217,7 +217,7 @@ class GroupConsumer:
         self._session.begin_loop()
         loop = AsyncLoop(next_item)
         if not self._is_in_block:
-            finalize(loop, self._session.note_loop_end).atexit = False
+            when_dropped(loop, self._session.note_loop_end)
         return loop
 
     async def _next_batch(self, record_count_max: int | None) -> Batch:
@@ -273,7 +273,7 @@ class GroupConsumer:
             loop = asyncio.get_running_loop()
             schedule = partial(call_soon, loop) if thread is None else thread.call_soon
             # Releases the partitions if the program drops the consumer without closing it.
-            finalize(self, schedule, session.abandon).atexit = False
+            when_dropped(self, session.abandon, schedule)
         if thread is None or session.has_left:
             return await work
         return await thread.run(work)

@@ -39,6 +39,8 @@ class GroupThread:
         self.routing = routing.copy(self._retried)
         self._on_retry = on_retry
         self._thread = LoopThread()
+        # Schedules a callback in the thread.  Finalizers keep it, so it must refer to no session.
+        self.call_soon = self._thread.call_soon
         self._sessions: list[GroupSession | QueueSession] = []
         # The program's event loop; None before the first call.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -63,10 +65,6 @@ class GroupThread:
             problem = "it was used in another event loop before: make one in each `asyncio.run`"
             raise InvalidRequest("client", problem)
         return await self._thread.run_async(work)
-
-    def call_soon(self, callback: Callable[[], object]) -> None:
-        """Schedule a callback in the thread."""
-        self._thread.call_soon(callback)
 
     def call_in_program(self, callback: Callable[[], object]) -> None:
         """Schedule a callback in the program's event loop, unless that loop is closed."""

@@ -16,7 +16,6 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
-from weakref import finalize
 
 from distlog.client.arguments import Duration, check_type
 from distlog.client.consuming.group_consumer import (
@@ -44,6 +43,7 @@ from distlog.client.consuming.queue_places import (
     handler_exited,
 )
 from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.inputs import InputLoop
 
@@ -81,7 +81,7 @@ class QueueWorker:
         # The program's event loop, from the first request on, and when to yield to it next.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._yield_at = 0.0
-        finalize(self, session.abandon).atexit = False
+        when_dropped(self, session.abandon)
 
     @property
     def confirmed_count(self) -> int:

@@ -10,13 +10,13 @@ import math
 from collections.abc import Iterator
 from types import TracebackType
 from typing import Self
-from weakref import finalize
 
 from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
 from distlog.client.consuming.consumer import Consumer, take_timeout_s
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import Loop
+from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
 from distlog.errors import DistlogError
@@ -34,7 +34,7 @@ class SyncConsumer:
         self._thread = thread
         self._consumer = consumer
         # Stops the read-ahead if the program drops the consumer without closing it.
-        finalize(self, thread.call_soon, consumer.close).atexit = False
+        when_dropped(self, consumer.close, thread.call_soon)
 
     @property
     def next_offset(self) -> int:

@@ -13,13 +13,13 @@ from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
-from weakref import finalize
 
 from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
 from distlog.client.consuming.consumer import take_timeout_s
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.loops import Loop
+from distlog.client.dropping import when_dropped
 from distlog.client.group_values import (
     IS_CALLED_BACK,
     OnChange,
@@ -55,7 +55,7 @@ class SyncGroupConsumer:
         self._is_in_block = False
         self._callbacks = callbacks
         # Releases the partitions if the program drops the consumer without closing it.
-        finalize(self, thread.call_soon, session.abandon).atexit = False
+        when_dropped(self, session.abandon, thread.call_soon)
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
@@ -178,7 +178,7 @@ class SyncGroupConsumer:
         self._session.begin_loop()
         next_item = partial(self._next, take, True)
         if not self._is_in_block:
-            finalize(next_item, self._session.note_loop_end).atexit = False
+            when_dropped(next_item, self._session.note_loop_end)
         return next_item
 
     def _next(self, take: Callable[[bool], Result | None], is_in_loop: bool) -> Result | None:

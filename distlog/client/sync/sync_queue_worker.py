@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable
 from types import TracebackType
 from typing import Self
-from weakref import finalize
 
 from distlog.client.arguments import Duration, check_type
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
@@ -25,6 +24,7 @@ from distlog.client.consuming.queue_places import (
     handler_exited,
 )
 from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S, LoopThread, Work
 
 # A worker with one place ends if a job hangs.  That job's retry waits this much longer, so that the
@@ -65,7 +65,7 @@ class SyncQueueWorker:
         self._is_in_block = False
         # Only the thread that holds this lock waits for the event, so a job wakes only one thread.
         self._first = threading.Lock()
-        finalize(self, session.abandon).atexit = False
+        when_dropped(self, session.abandon)
 
     @property
     def confirmed_count(self) -> int:

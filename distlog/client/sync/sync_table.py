@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from functools import partial
 from types import TracebackType
 from typing import Self
-from weakref import finalize
 
 from distlog.client.consuming.loops import Loop
+from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import LoopThread, Work
 from distlog.client.producing.backlog import Backlog
 from distlog.client.tables.changes import Change, Changes
@@ -36,7 +36,7 @@ class SyncTable(TableView):
         self._table = table
         self._backlog = backlog
         # Stops following if the program drops the table without closing it.
-        finalize(self, thread.call_soon, table.close).atexit = False
+        when_dropped(self, table.close, thread.call_soon)
 
     def changes(self) -> Iterator[Change]:
         """Return an iterator over the changes after this call.

@@ -13,11 +13,12 @@ from collections.abc import (
     Mapping,
     ValuesView,
 )
+from functools import partial
 from types import TracebackType
 from typing import Any, Self
-from weakref import finalize
 
 from distlog.client.arguments import bytes_of, optional_number
+from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import call_soon
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.follower import TableFollower
@@ -125,7 +126,7 @@ class Table(TableView):
             self.close()
             raise
         # Stops following if the program drops the table without closing it.
-        finalize(self, call_soon, asyncio.get_running_loop(), self._follower.abandon).atexit = False
+        when_dropped(self, self._follower.abandon, partial(call_soon, asyncio.get_running_loop()))
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
