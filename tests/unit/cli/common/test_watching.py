@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 
 import pytest
 
@@ -47,7 +46,8 @@ def test_ctrl_c_ends_view_normally(
 def test_views_and_errors_overwrite_last_view(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("shutil.get_terminal_size", lambda: os.terminal_size((40, 6)))
+    monkeypatch.setenv("COLUMNS", "40")
+    monkeypatch.setenv("LINES", "6")
     views = ["\n".join("abcdefgh"), "short"]
 
     async def look() -> str:
