@@ -15,6 +15,7 @@ of an acknowledged record.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 
 from distlog.errors import DistlogError
 from tests.simulation.clients import ATTEMPT_S
@@ -26,6 +27,8 @@ GIVE_UP_S = 60.0
 # Errors and lost responses after which the operator retries.
 REFUSED = (DistlogError, ConnectionError, PowerCut, TimeoutError)
 WIPE_VOTER_COUNT = 3
+# A young cluster has too few voters, so a replacement waits this long for its chance.
+WIPE_WAIT_S = 3.0
 
 
 class MemberFaults:
@@ -87,13 +90,13 @@ class MemberFaults:
         The node keeps its name.
         """
         cluster = self._cluster
-        configuration = cluster.configuration()
-        if configuration is None or self._is_replacing or self._removal_count:
-            return
-        if len(configuration.voters) < WIPE_VOTER_COUNT:
-            return
-        name = self._random.choice(sorted(configuration.voters))
-        identity = (name, configuration.voters[name])
+        give_up_at = cluster.loop.time() + WIPE_WAIT_S
+        while not (voters := self._voters_to_wipe()):
+            if cluster.loop.time() >= give_up_at:
+                return
+            await asyncio.sleep(PAUSE_S)
+        name = self._random.choice(sorted(voters))
+        identity = (name, voters[name])
         self._is_replacing = True
         machine = cluster.machines[name]
         machine.crash()
@@ -105,6 +108,13 @@ class MemberFaults:
         await self._removed(identity, tries=None)
         cluster.counts["replacements"] += 1
         self._is_replacing = False
+
+    def _voters_to_wipe(self) -> Mapping[str, str]:
+        """Return the voters with their directories' ids, if one of them may lose its disk now."""
+        configuration = self._cluster.configuration()
+        if configuration is None or self._is_replacing or self._removal_count:
+            return {}
+        return configuration.voters if len(configuration.voters) >= WIPE_VOTER_COUNT else {}
 
     async def _retire(self, name: str) -> None:
         """Stop a removed node and wipe its disk."""
