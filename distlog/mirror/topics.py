@@ -366,7 +366,8 @@ class TopicCopier:
         before_s = self._stalled_s
         self._stalled_s = self._watch.stalled_s
         if self._stalled_s - before_s >= STALL_MAX_S:
-            for name in list(self.copies):
+            # The other topics are about to be compared, and must progress even among many stalls.
+            for name in [name for name, copy in self.copies.items() if copy.ends]:
                 await self._fail(name, TimeoutError("the command has stood still"))
 
     async def _append(self, part: ReadBatches) -> None:

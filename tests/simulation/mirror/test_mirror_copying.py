@@ -153,6 +153,19 @@ async def test_frozen_command_notices_a_source_that_has_gone_back(sites):
 
 
 @run_by(simulated)
+async def test_stall_in_each_assignment_stops_no_copy(sites, *, monkeypatch):
+    async def assign_and_stall(*arguments):
+        await assign(*arguments)
+        asyncio.get_running_loop().advance(3)
+
+    assign = reader.SourceReader.assign
+    monkeypatch.setattr(reader.SourceReader, "assign", assign_and_stall)
+    sites.source.create("t").append(b"a")
+    await sites.run(30)
+    await sites.assert_equal("t")
+
+
+@run_by(simulated)
 async def test_compacted_last_record_is_no_difference(sites):
     log = sites.source.create("t")
     log.append(b"a", b"b")
