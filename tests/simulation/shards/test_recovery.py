@@ -10,6 +10,7 @@ import pytest
 
 from distlog import Client
 from distlog.cluster.shards import plans
+from distlog.cluster.shards.polls import POLL_WAIT_S
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -362,6 +363,9 @@ def test_interrupted_command_can_be_repeated(seed):
         assert await replace(shards, number) == ""
         assert await read(shards, "t") == [b"a", b"b"][number:]
         assert len(state_of(shards[0]).shards.identity.retired_ids) == 1
+        # A late copy of a poll shows the shard's earlier state, until the next poll.
+        shards.repeat_share = 0.0
+        await asyncio.sleep(shards.repeat_delay_s + POLL_WAIT_S)
         await require_same_metadata(shards)
 
     sharded(story, seed=seed)
