@@ -10,7 +10,7 @@
     tcp_counters              the kernel's byte counters of a gRPC channel
     https                     the same checks of certificates on every version of Python
     tracing, histogram        spans and distributions
-    addresses, flags, listeners, stalls, texts, task_group, threads, version
+    addresses, flags, garbage, listeners, stalls, texts, task_group, threads, version
 
 The code of a cluster reaches the machine through these interfaces, so the simulation can replace
 them.  pyproject.toml lists the files that use the machine directly.

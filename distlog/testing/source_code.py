@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import ast
-import gc
 import inspect
 from typing import Any
+
+from distlog.base.garbage import paused_gc
 
 
 def names_topic(test: Any) -> bool:
@@ -43,10 +44,5 @@ def syntax_tree(source: str) -> ast.Module:
     Python 3.11 raises SystemError if a collection starts a second parse during the first.  An
     earlier test's failed task does that, because it logs a traceback when it is collected.
     """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
+    with paused_gc():
         return ast.parse(source)
-    finally:
-        if was_enabled:
-            gc.enable()

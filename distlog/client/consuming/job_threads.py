@@ -8,15 +8,14 @@ later Python changes the private parts of `ThreadPoolExecutor`, the search finds
 from __future__ import annotations
 
 import concurrent.futures
-import contextlib
 import contextvars
-import gc
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from types import FrameType
 from typing import Any, NamedTuple
 
+from distlog.base.garbage import paused_gc
 from distlog.client.consuming.job import Job
 
 # Set in the context of a handler.  The tasks and calls that the handler starts inherit it.
@@ -43,20 +42,6 @@ def calls_of(job: Job) -> list[ThreadCall]:
     with paused_gc():
         frames = map(_pool_loop_of, sys._current_frames().values())
         return [call for frame in frames if frame and (call := _call_in(frame, job))]
-
-
-@contextlib.contextmanager
-def paused_gc() -> Iterator[None]:
-    """Pause the garbage collector, so that the caller can read the stacks of other threads.
-
-    Python 3.11 can deadlock if it collects garbage in `sys._current_frames`:
-    https://github.com/python/cpython/issues/106883
-    """
-    with contextlib.ExitStack() as cleanup:
-        if gc.isenabled():
-            cleanup.callback(gc.enable)
-            gc.disable()
-        yield
 
 
 def fill_a_pool(calls: Iterable[ThreadCall]) -> bool:

@@ -40,13 +40,13 @@ from itertools import pairwise
 from types import FrameType, TracebackType
 from typing import Any, NamedTuple, Self
 
+from distlog.base.garbage import paused_gc
 from distlog.client.consuming.job import ACCEPT, Job
 from distlog.client.consuming.job_threads import (
     CURRENT_JOB,
     ThreadCall,
     calls_of,
     fill_a_pool,
-    paused_gc,
 )
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import call_soon
