@@ -366,7 +366,7 @@ class TopicCopier:
         before_s = self._stalled_s
         self._stalled_s = self._watch.stalled_s
         if self._stalled_s - before_s >= STALL_MAX_S:
-            # The other topics are about to be compared, and must progress even among many stalls.
+            # A topic without ends has copied nothing yet.  Frequent stalls must not starve it.
             for name in [name for name, copy in self.copies.items() if copy.ends]:
                 await self._fail(name, TimeoutError("the command has stood still"))
 
