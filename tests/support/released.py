@@ -227,5 +227,6 @@ RELEASES = {
     "0.5.0": Release("0.5.0", 6, {}),
     "0.6.0": Release("0.6.0", 7, {}),
     "0.7.0": Release("0.7.0", 8, {}),
+    "0.8.0": Release("0.8.0", 9, {}),
 }
 LAST_RELEASE = list(RELEASES)[-1]
