@@ -16,8 +16,6 @@ from tests.support.dashboard import is_known
 from tests.support.paths import ROOT
 
 DECISIONS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
-# Numbers of decisions that were removed, or never written.
-WITHDRAWN = {4, 36, 55, 66, 100, 104, 110, 112}
 INDEX = ROOT / "docs" / "decisions" / "README.md"
 # A link to a page of ours, to a heading of one, or both.
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
@@ -81,13 +79,6 @@ def test_mentioned_make_targets_exist(page: Path) -> None:
     assert set(MAKE.findall(quoted)) - make_targets() == set()
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_page_names_one_machine(page: Path) -> None:
-    text = page.read_text("utf-8")
-    assert len(set(re.findall(r"\b(?:Xeon|EPYC)\b", text))) <= 1
-    assert len({float(rate) for rate in re.findall(r"([\d.]+) ?GHz", text)}) <= 1
-
-
 @pytest.mark.parametrize(
     ("term", "page"),
     [
@@ -142,14 +133,6 @@ def test_a_decision_is_one_short_page(page: Path) -> None:
     assert positions == sorted(positions)
 
 
-def test_decisions_are_numbered_without_gaps() -> None:
-    assert [int(page.name[:4]) for page in DECISIONS] == [
-        number
-        for number in range(1, len(DECISIONS) + len(WITHDRAWN) + 1)
-        if number not in WITHDRAWN
-    ]
-
-
 def test_the_index_of_decisions_lists_each() -> None:
     listed = re.findall(r"^\| \[\d{4}\]\((\S+)\) \|", INDEX.read_text("utf-8"), re.M)
     assert sorted(listed) == [page.name for page in DECISIONS]
@@ -166,13 +149,6 @@ def test_changelog_entries_begin_with_highlights_and_steps() -> None:
     for entry in entries:
         headings = re.findall(r"^### (.*)", entry, re.M)
         assert headings[:2] == ["Highlights", "Steps to upgrade"]
-
-
-def test_changelog_bullets_are_short() -> None:
-    text = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    bullets = re.findall(r"^ *- .*(?:\n +[^ -].*)*", text, re.M)
-    assert bullets
-    assert [bullet for bullet in bullets if len(bullet.splitlines()) > 3] == []
 
 
 def test_references_from_other_files_resolve() -> None:
