@@ -6,7 +6,7 @@ clients       the other ways in which one client writes and reads; `embedded` is
 channels      the client's processor time on grpcio and on h2
 many_clients  hundreds of producers or readers, and the commits of a consumer group
 one_address   relayed calls beside direct ones, and the streams of generated clients; writes a table
-              of docs/change/measurements-scale.md
+              of docs/change/measurements.md
 waiting_streams  the processor time of an idle cluster with 1,000 waiting streams
 frames        a scan into Polars beside confluent-kafka with json.loads, and an export's memory
 """

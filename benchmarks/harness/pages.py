@@ -12,12 +12,7 @@ from benchmarks.harness.figures import markdown, number
 ROOT = Path(__file__).parents[2]
 PAGE = "docs/operate/performance.md"
 PLOT = "docs/operate/performance.png"
-PAGES = (
-    PAGE,
-    "docs/reference/celery.md",
-    "docs/change/measurements.md",
-    "docs/change/measurements-scale.md",
-)
+PAGES = (PAGE, "docs/reference/celery.md", "docs/change/measurements.md")
 WIDTH = 150
 # One for each system of the plot.  They differ in brightness too.
 COLOURS = ("#1f6fb2", "#55595e", "#b4b9bf")

@@ -16,6 +16,7 @@ from typing import TypeVar
 from benchmarks.harness.cluster import BenchCluster, running_cluster
 from benchmarks.harness.figures import Figure, table
 from benchmarks.harness.processes import busy_percent, machine
+from distlog import __version__
 
 Size = TypeVar("Size")
 
@@ -119,5 +120,5 @@ def parser_of(
 def method_of(runs: int, busy: float) -> str:
     """Describe a run.  busy: the percentage of the processors that was in use before it."""
     summary = "One run" if runs == 1 else f"Medians of {runs} runs"
-    method = f"{summary} on {machine()}, {time.strftime('%Y-%m-%d')}."
+    method = f"{summary} on {machine()}, distlog {__version__}, {time.strftime('%Y-%m-%d')}."
     return f"{method} Other programs used {busy:.0f} % of the processors."
