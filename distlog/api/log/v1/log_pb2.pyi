@@ -297,7 +297,7 @@ class Error(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., text: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ConsumeBatchRequest(_message.Message):
-    __slots__ = ("topic", "offset", "consistency", "min_offset", "partition", "attributes_known", "counts_partitions", "topic_id", "wants_throttle_notes", "wants_signs_of_life")
+    __slots__ = ("topic", "offset", "consistency", "min_offset", "partition", "attributes_known", "counts_partitions", "topic_id", "wants_throttle_notes", "wants_signs_of_life", "wants_runs")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
@@ -308,6 +308,7 @@ class ConsumeBatchRequest(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     WANTS_THROTTLE_NOTES_FIELD_NUMBER: _ClassVar[int]
     WANTS_SIGNS_OF_LIFE_FIELD_NUMBER: _ClassVar[int]
+    WANTS_RUNS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     offset: int
     consistency: Consistency
@@ -318,10 +319,11 @@ class ConsumeBatchRequest(_message.Message):
     topic_id: int
     wants_throttle_notes: bool
     wants_signs_of_life: bool
-    def __init__(self, topic: _Optional[str] = ..., offset: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., attributes_known: _Optional[int] = ..., counts_partitions: _Optional[bool] = ..., topic_id: _Optional[int] = ..., wants_throttle_notes: _Optional[bool] = ..., wants_signs_of_life: _Optional[bool] = ...) -> None: ...
+    wants_runs: bool
+    def __init__(self, topic: _Optional[str] = ..., offset: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., attributes_known: _Optional[int] = ..., counts_partitions: _Optional[bool] = ..., topic_id: _Optional[int] = ..., wants_throttle_notes: _Optional[bool] = ..., wants_signs_of_life: _Optional[bool] = ..., wants_runs: _Optional[bool] = ...) -> None: ...
 
 class ConsumeBatchResponse(_message.Message):
-    __slots__ = ("base_offset", "record_count", "attributes", "timestamp_ms", "data_crc32c", "frames", "partition", "partition_count", "is_throttled", "is_sign_of_life")
+    __slots__ = ("base_offset", "record_count", "attributes", "timestamp_ms", "data_crc32c", "frames", "partition", "partition_count", "is_throttled", "is_sign_of_life", "run")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     RECORD_COUNT_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
@@ -332,6 +334,7 @@ class ConsumeBatchResponse(_message.Message):
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     IS_THROTTLED_FIELD_NUMBER: _ClassVar[int]
     IS_SIGN_OF_LIFE_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     record_count: int
     attributes: int
@@ -342,7 +345,22 @@ class ConsumeBatchResponse(_message.Message):
     partition_count: int
     is_throttled: bool
     is_sign_of_life: bool
-    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., attributes: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., data_crc32c: _Optional[int] = ..., frames: _Optional[bytes] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., is_sign_of_life: _Optional[bool] = ...) -> None: ...
+    run: BatchRun
+    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., attributes: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., data_crc32c: _Optional[int] = ..., frames: _Optional[bytes] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., is_sign_of_life: _Optional[bool] = ..., run: _Optional[_Union[BatchRun, _Mapping]] = ...) -> None: ...
+
+class BatchRun(_message.Message):
+    __slots__ = ("record_counts", "sizes", "attributes", "timestamps_ms", "data_crc32cs")
+    RECORD_COUNTS_FIELD_NUMBER: _ClassVar[int]
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMPS_MS_FIELD_NUMBER: _ClassVar[int]
+    DATA_CRC32CS_FIELD_NUMBER: _ClassVar[int]
+    record_counts: _containers.RepeatedScalarFieldContainer[int]
+    sizes: _containers.RepeatedScalarFieldContainer[int]
+    attributes: _containers.RepeatedScalarFieldContainer[int]
+    timestamps_ms: _containers.RepeatedScalarFieldContainer[int]
+    data_crc32cs: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, record_counts: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., attributes: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., data_crc32cs: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("node_id",)
