@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat
+from operator import attrgetter
 
 from google.protobuf.message import DecodeError
 
@@ -27,6 +28,7 @@ STRUCTURED = ATTRIBUTE_STRUCTURED
 NULLABLE = 2
 # A record of a Kafka batch, with a time of its own.
 TIMED = 3
+HEADER_PAIR = attrgetter("name", "value")
 
 
 def form_of(record: NewRecord, timestamp_ms: int = NO_TIME) -> int:
@@ -149,6 +151,7 @@ def structured_record(offset: int, data: bytes, timestamp_ms: int) -> Record:
         # The producer framed the record wrongly.
         # All nodes return the bytes of such a record as its value.
         return Record(offset, data, None, (), timestamp_ms)
-    key = record.key if record.HasField("key") else None
-    headers = tuple((header.name, header.value) for header in record.headers)
-    return Record(offset, record.value, key, headers, timestamp_ms)
+    key = record.key or (b"" if record.HasField("key") else None)
+    # A loop over a repeated field ends by an exception, which costs more than the slice.
+    headers = tuple(map(HEADER_PAIR, record.headers[:]))
+    return tuple.__new__(Record, (offset, record.value, key, headers, timestamp_ms))
