@@ -1947,16 +1947,18 @@ class JobIds(_message.Message):
     def __init__(self, partition_id: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class JobOutcomes(_message.Message):
-    __slots__ = ("jobs", "action", "delay_ms", "reason")
+    __slots__ = ("jobs", "action", "delay_ms", "reason", "outlasts_lock")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     ACTION_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    OUTLASTS_LOCK_FIELD_NUMBER: _ClassVar[int]
     jobs: JobIds
     action: JobAction
     delay_ms: int
     reason: str
-    def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    outlasts_lock: bool
+    def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., outlasts_lock: _Optional[bool] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
     __slots__ = ("jobs", "confirmation", "is_empty", "has_jobs", "shards")
