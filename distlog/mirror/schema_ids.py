@@ -2,6 +2,7 @@
 
 The registry never goes back below its highest id, even after a deletion.  So the command imports a
 placeholder with a far higher id, and deletes it again.  Imports of lower ids still work afterwards.
+A new history would skip ids too, but would fence all clients, even in a practice failover.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ or with a batch whose response it has lost (docs/decisions/0040).
 
 A window that was idle for 7 days is *dormant*.  Its producer may continue, but sequence 0 begins
 anew, so that HTTP's idempotency keys expire.  Below cluster level 8, no window is dormant: new
-windows drop the idle ones (docs/decisions/0107).
+windows drop the idle ones (docs/decisions/0030).
 
 The table is replicated state: it depends only on the entries and their timestamps.  Each window is
 one immutable row of bytes, which the checkpoint stores unchanged (docs/change/formats.md).

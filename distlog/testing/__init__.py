@@ -15,7 +15,8 @@ Invariants
 - The operating system chooses the ports, and on Linux they stay reserved while a node is down.  So
   parallel tests do not conflict.
 - A test may be interrupted at any point.  `Cluster.repair` therefore asks the supervisor which
-  nodes run, and asks the nodes for their members.
+  nodes run, and asks the nodes for their members.  It keeps the nodes, because fixtures with a
+  wider scope keep their addresses, and expect their records.
 
 Deliberately absent: fakes, switches for faults in the node, and a dependency on pytest.
 """

@@ -1,7 +1,8 @@
 """The life of `Cluster.topic`, which exists only if a test uses it.
 
 Its first use creates it.  That use may come during an outage, so the topic is created as a spare
-before each outage, and deleted afterwards if nobody has used it.
+before each outage, and deleted afterwards if nobody has used it.  If the spare stayed, a test that
+compares the topics before and after a failover would find one more.
 """
 
 from __future__ import annotations

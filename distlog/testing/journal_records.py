@@ -2,6 +2,7 @@
 
 A checkpoint frees the journal's older entries.  So the records come from the logs up to the
 checkpoint, and from the journal after it, and the result does not depend on when checkpoints occur.
+A call to the node would not do: it would exist in production, and a killed node cannot answer.
 """
 
 from __future__ import annotations

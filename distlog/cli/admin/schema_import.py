@@ -5,6 +5,8 @@ The copy keeps the ids, versions, deletion marks and compatibility levels.  It c
 After a permanent deletion, the source gives a version's number to another schema.  Records may use
 both ids, so the old version stays, and the new one gets the subject's next number here.  Another
 subject would not do: the subject decides who may read an id, and producers look for schemas there.
+References follow the new number.  Each round derives the numbers from both registries, and stores
+nothing else.  Transitive compatibility levels still compare new schemas with the old version.
 """
 
 from __future__ import annotations

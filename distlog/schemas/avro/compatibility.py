@@ -7,6 +7,14 @@ faults of the library:
 - It accepts another scale of a decimal, which would move the point of every number.
 - It accepts a union if any branch could read the writer's type, although readers take the branch
   that matches.
+
+So this module judges the branch of the same type, full name or alias.  Without one, it judges the
+first of the same short name, and then allows promotions.  Java adds two rules: it reads by position
+if two unions differ only in namespaces, and otherwise finds an enum or fixed only by its full name
+or an alias.  Confluent's registry accepts some of the changes that these rules refuse.
+
+fastavro's choice, the first branch of the same short name, would not do.  It confuses
+`orders.Created` with `payments.Created`, so a schema with both could never change.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 fastavro does not say which branch it has read.  So `with_named_branches` wraps each branch in a
 record whose one field has the index of the branch as its name.  Such a record adds no bytes.
+fastavro's own `return_named_type` would name no `long` and no `bytes`.
+
+A value stays bare if the encoder would give it the same branch again.  Naming every branch, as
+Avro's JSON encoding does, would change the output of every program.  Of two records, enums or fixed
+types that take a value equally well, both are named, so a reader need not know their order.
 """
 
 from __future__ import annotations

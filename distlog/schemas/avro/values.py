@@ -2,6 +2,10 @@
 
 fastavro alone writes 2**40 as an int and "no" as true, drops unknown fields, and does not say where
 a nested value is wrong.  It also takes none of JSON's spellings of bytes, times and decimals.
+
+A bare value goes to the branch of a union that changes it least: not at all, only in its form, by
+adding defaults, or by rounding.  A tie goes to the first branch, because programs rely on that.
+`{"Name": value}` does not always name a branch, since it can also be a map with one key.
 """
 
 from __future__ import annotations
