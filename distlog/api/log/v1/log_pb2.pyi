@@ -232,7 +232,7 @@ class Server(_message.Message):
     def __init__(self, id: _Optional[str] = ..., rpc_addr: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ...) -> None: ...
 
 class ProduceBatchRequest(_message.Message):
-    __slots__ = ("topic", "block", "producer_id", "producer_epoch", "sequence", "traceparent", "partition", "partition_count", "records", "expected_offset")
+    __slots__ = ("topic", "block", "producer_id", "producer_epoch", "sequence", "traceparent", "partition", "partition_count", "records", "expected_offset", "wants_bundles", "bundle")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     BLOCK_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -243,6 +243,8 @@ class ProduceBatchRequest(_message.Message):
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    WANTS_BUNDLES_FIELD_NUMBER: _ClassVar[int]
+    BUNDLE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     block: bytes
     producer_id: int
@@ -253,10 +255,12 @@ class ProduceBatchRequest(_message.Message):
     partition_count: int
     records: _containers.RepeatedCompositeFieldContainer[NewRecord]
     expected_offset: int
-    def __init__(self, topic: _Optional[str] = ..., block: _Optional[bytes] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., traceparent: _Optional[str] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., records: _Optional[_Iterable[_Union[NewRecord, _Mapping]]] = ..., expected_offset: _Optional[int] = ...) -> None: ...
+    wants_bundles: bool
+    bundle: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, topic: _Optional[str] = ..., block: _Optional[bytes] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., traceparent: _Optional[str] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., records: _Optional[_Iterable[_Union[NewRecord, _Mapping]]] = ..., expected_offset: _Optional[int] = ..., wants_bundles: _Optional[bool] = ..., bundle: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ProduceBatchResponse(_message.Message):
-    __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count", "producer_byte_rate", "is_throttled", "has_shards")
+    __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count", "producer_byte_rate", "is_throttled", "has_shards", "takes_bundles", "bundle")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     RECORD_COUNT_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
@@ -266,6 +270,8 @@ class ProduceBatchResponse(_message.Message):
     PRODUCER_BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
     IS_THROTTLED_FIELD_NUMBER: _ClassVar[int]
     HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    TAKES_BUNDLES_FIELD_NUMBER: _ClassVar[int]
+    BUNDLE_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     record_count: int
     duplicate: bool
@@ -275,7 +281,9 @@ class ProduceBatchResponse(_message.Message):
     producer_byte_rate: int
     is_throttled: bool
     has_shards: bool
-    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., has_shards: _Optional[bool] = ...) -> None: ...
+    takes_bundles: bool
+    bundle: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., has_shards: _Optional[bool] = ..., takes_bundles: _Optional[bool] = ..., bundle: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "reason", "text", "metadata")
