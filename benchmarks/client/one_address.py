@@ -1,6 +1,5 @@
 """The cost of relayed calls, and of the streams that generated clients use.
 
-direct: the client and the nodes of this tree beside those of 0.6.0, which had no relay.
 relayed: a client that reaches only a follower, beside one that reaches all nodes.
 records: a node's processor time for each record of ConsumeRecords and of ConsumeStream.
 distant: the streams of a generated client through a follower and at the leader.  The nodes have a
@@ -26,11 +25,7 @@ from benchmarks.harness.relays import Relays
 from distlog import SyncClient
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.route import LEADER, ROUTE
-from tests.support.released import RELEASES, variables
 
-RELEASE = "0.6.0"
-# A difference up to this share counts as "as fast".
-NOISE = 0.05
 SECONDS = 1
 RECORD = bytes(100)
 ONE_WAY_S = 0.001
@@ -61,19 +56,6 @@ def bulk_rate(bench: Bench, cluster: BenchCluster, *flags: str) -> float:
         sizes = ("--record-size", 1024, "--batch", 1000)
         report = cluster.produce(topic, *sizes, *bench.duration(SECONDS), *flags)
     return float(report["megabytes_per_s"])
-
-
-def direct(bench: Bench) -> list[Figure]:
-    source = variables(RELEASES[RELEASE].source)
-    with running_cluster(bench.directory, variables=source, load_variables=source) as released:
-        times, rates = (
-            in_turns(bench, partial(load, bench, bench.cluster), partial(load, bench, released))
-            for load in (write_ms, bulk_rate)
-        )
-    return [
-        Figure("direct write, p50", "ms", *times, RELEASE, at_most=1 + NOISE),
-        Figure("direct bulk writes", "MB/s", *rates, RELEASE, at_least=1 - NOISE),
-    ]
 
 
 def relayed(bench: Bench) -> list[Figure]:
@@ -195,7 +177,7 @@ def write(figures: Sequence[Figure], method: str) -> None:
     write_table("client.one_address", method, ("", "measured", "baseline", "ratio"), rows)
 
 
-SECTIONS = {"direct": direct, "relayed": relayed, "records": records, "distant": distant}
+SECTIONS = {"relayed": relayed, "records": records, "distant": distant}
 
 if __name__ == "__main__":
     run(__doc__, SECTIONS, write=write)

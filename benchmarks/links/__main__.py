@@ -157,8 +157,8 @@ class LinkComparison:
         text = f"{elapsed_s:6.1f} s  {row.label}, {system}: {number(value)} {row.unit}"
         print(text, file=sys.stderr, flush=True)
 
-    def cells(self, row: Row) -> list[str]:
-        runs = [self.runs[row, system] for system in SYSTEMS]
+    def cells(self, row: Row, systems: Sequence[str]) -> list[str]:
+        runs = [self.runs[row, system] for system in systems]
         return [row.label, *(with_range(each, row.unit) if each else "" for each in runs)]
 
     def figure(self, row: Row) -> Figure:
@@ -213,11 +213,14 @@ def main() -> None:
         turn_count = comparison.measure()
     method = f"{method_of(turn_count, busy)} Each load writes for {options.seconds:g} s."
     headings = ["", *SYSTEMS]
-    rows = [comparison.cells(row) for row in comparison.rows]
+    rows = [comparison.cells(row, SYSTEMS) for row in comparison.rows]
     targets = table([comparison.figure(row) for row in comparison.rows])
     print(method, markdown(headings, rows), targets, sep="\n\n")
     if options.write and not (options.only or options.quick):
-        write_table("links", method, headings, rows)
+        # The manual compares no releases, and the rows on loopback do nothing else.
+        shown = (DISTLOG, WINDOW, ETCD)
+        rows = [comparison.cells(row, shown) for row in comparison.rows if row.delays != LOOPBACK]
+        write_table("links", method, ["", *shown], rows)
 
 
 if __name__ == "__main__":

@@ -315,11 +315,13 @@ def _column(figures: Sequence[Figure], heading: str) -> dict[str, str]:
     """Return the cells under a heading, by the labels of their rows."""
     cells = {}
     for figure in figures:
-        label, _, name = figure.name.partition(": ")
-        if name == heading:
+        label, _, name = figure.name.partition(": ")        if name != heading:
+            continue
+        if figure.baseline:
+            ratios = [each / figure.baseline for each in figure.runs]
+            cells[f"{label}, compared to a queue {BASELINE}"] = with_range(ratios, "x")
+        else:
             cells[label] = with_range(figure.runs, figure.unit)
-            if figure.baseline_runs:
-                cells[f"{label}, {BASELINE}"] = with_range(figure.baseline_runs, figure.unit)
     return cells
 
 

@@ -12,7 +12,10 @@ Opening and stalls are elapsed time.
 
 from __future__ import annotations
 
-from benchmarks.harness.figures import Figure
+from collections.abc import Sequence
+
+from benchmarks.harness.figures import Figure, with_range
+from benchmarks.harness.pages import write_table
 from benchmarks.harness.program import Bench, run
 from benchmarks.storage.history import history_figures
 from benchmarks.storage.speed import MIB, append_figures, read_figures, verify_figures
@@ -20,6 +23,8 @@ from benchmarks.storage.stalls import load_figures, stall_figures
 from benchmarks.storage.topics import topic_figures
 
 OPEN_FILES = 4096
+# The manual shows the figures whose names begin with these words.
+IN_MANUAL = ("append, blocks of 256", "read, blocks of 256", "one record by", "verify", "opening")
 
 
 def speed(bench: Bench) -> list[Figure]:
@@ -51,7 +56,16 @@ def stalls(bench: Bench) -> list[Figure]:
     ]
 
 
+def write(figures: Sequence[Figure], method: str) -> None:
+    rows = [
+        (figure.name, with_range(figure.runs, figure.unit))
+        for figure in figures
+        if figure.name.startswith(IN_MANUAL)
+    ]
+    write_table("storage", method, ("", "distlog"), rows)
+
+
 SECTIONS = {each.__name__: each for each in (speed, verify, history, topics, stalls)}
 
 if __name__ == "__main__":
-    run(__doc__, SECTIONS)
+    run(__doc__, SECTIONS, write=write)
