@@ -92,6 +92,11 @@ def test_mentioned_make_targets_exist(page: Path) -> None:
         ("grpcurl", "use/grpc.md"),
         ("failover", "operate/clusters.md"),
         ("high-availability", "operate/clusters.md"),
+        ("split-brain", "concepts/replication.md"),
+        ("network-partition", "concepts/replication.md"),
+        ("write-ahead-log", "concepts/storage.md"),
+        ("rpo", "operate/backup.md"),
+        ("troubleshooting", "operate/runbooks.md"),
     ],
 )
 def test_search_term_is_in_a_heading(term: str, page: str) -> None:
