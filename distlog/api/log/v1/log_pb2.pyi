@@ -33,6 +33,13 @@ class JobAction(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     JOB_ACTION_REJECT: _ClassVar[JobAction]
     JOB_ACTION_RETURN: _ClassVar[JobAction]
     JOB_ACTION_RENEW: _ClassVar[JobAction]
+
+class JobChange(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    JOB_CHANGE_UNSPECIFIED: _ClassVar[JobChange]
+    JOB_CHANGE_RETRY: _ClassVar[JobChange]
+    JOB_CHANGE_CANCEL: _ClassVar[JobChange]
+    JOB_CHANGE_DEAD_LETTER: _ClassVar[JobChange]
 CONSISTENCY_LINEARIZABLE: Consistency
 CONSISTENCY_LOCAL: Consistency
 BACKUP_STEP_DESCRIBE: BackupStep
@@ -48,6 +55,10 @@ JOB_ACTION_RETRY: JobAction
 JOB_ACTION_REJECT: JobAction
 JOB_ACTION_RETURN: JobAction
 JOB_ACTION_RENEW: JobAction
+JOB_CHANGE_UNSPECIFIED: JobChange
+JOB_CHANGE_RETRY: JobChange
+JOB_CHANGE_CANCEL: JobChange
+JOB_CHANGE_DEAD_LETTER: JobChange
 
 class Header(_message.Message):
     __slots__ = ("name", "value", "is_null")
@@ -953,12 +964,14 @@ class DescribeTopicRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., only_placement: _Optional[bool] = ...) -> None: ...
 
 class DescribeTopicResponse(_message.Message):
-    __slots__ = ("topic", "placement")
+    __slots__ = ("topic", "placement", "has_ordered_queue")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_FIELD_NUMBER: _ClassVar[int]
+    HAS_ORDERED_QUEUE_FIELD_NUMBER: _ClassVar[int]
     topic: TopicStatus
     placement: TopicPlacement
-    def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ..., placement: _Optional[_Union[TopicPlacement, _Mapping]] = ...) -> None: ...
+    has_ordered_queue: bool
+    def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ..., placement: _Optional[_Union[TopicPlacement, _Mapping]] = ..., has_ordered_queue: _Optional[bool] = ...) -> None: ...
 
 class WatchTopicRequest(_message.Message):
     __slots__ = ("topic",)
@@ -2083,7 +2096,7 @@ class ListQueuesResponse(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueueSummary, _Mapping]]] = ...) -> None: ...
 
 class QueueSummary(_message.Message):
-    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy", "is_ordered", "blocked_count")
+    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy", "is_ordered", "blocked_count", "is_paused")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     WORKER_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -2100,6 +2113,7 @@ class QueueSummary(_message.Message):
     DEAD_LETTER_REMEDY_FIELD_NUMBER: _ClassVar[int]
     IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
     name: str
     topics: _containers.RepeatedScalarFieldContainer[str]
     worker_count: int
@@ -2116,7 +2130,8 @@ class QueueSummary(_message.Message):
     dead_letter_remedy: str
     is_ordered: bool
     blocked_count: int
-    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ..., is_ordered: _Optional[bool] = ..., blocked_count: _Optional[int] = ...) -> None: ...
+    is_paused: bool
+    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ..., is_ordered: _Optional[bool] = ..., blocked_count: _Optional[int] = ..., is_paused: _Optional[bool] = ...) -> None: ...
 
 class DescribeQueueRequest(_message.Message):
     __slots__ = ("group",)
@@ -2125,7 +2140,7 @@ class DescribeQueueRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ...) -> None: ...
 
 class DescribeQueueResponse(_message.Message):
-    __slots__ = ("queue", "configs", "workers", "partitions")
+    __slots__ = ("queue", "configs", "workers", "partitions", "pause_raises_level")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -2137,11 +2152,13 @@ class DescribeQueueResponse(_message.Message):
     CONFIGS_FIELD_NUMBER: _ClassVar[int]
     WORKERS_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_RAISES_LEVEL_FIELD_NUMBER: _ClassVar[int]
     queue: QueueSummary
     configs: _containers.ScalarMap[str, str]
     workers: _containers.RepeatedCompositeFieldContainer[QueueMember]
     partitions: _containers.RepeatedCompositeFieldContainer[QueuePartition]
-    def __init__(self, queue: _Optional[_Union[QueueSummary, _Mapping]] = ..., configs: _Optional[_Mapping[str, str]] = ..., workers: _Optional[_Iterable[_Union[QueueMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[QueuePartition, _Mapping]]] = ...) -> None: ...
+    pause_raises_level: bool
+    def __init__(self, queue: _Optional[_Union[QueueSummary, _Mapping]] = ..., configs: _Optional[_Mapping[str, str]] = ..., workers: _Optional[_Iterable[_Union[QueueMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[QueuePartition, _Mapping]]] = ..., pause_raises_level: _Optional[bool] = ...) -> None: ...
 
 class QueueMember(_message.Message):
     __slots__ = ("member_id", "client_id", "host", "locked_count")
@@ -2200,7 +2217,7 @@ class ListJobsResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[UnfinishedJob, _Mapping]]] = ..., cursor: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class UnfinishedJob(_message.Message):
-    __slots__ = ("topic", "partition", "offset", "state", "attempt_count", "due_ms", "member_id", "error", "blocked_count", "task_name", "task_id")
+    __slots__ = ("topic", "partition", "offset", "state", "attempt_count", "due_ms", "member_id", "error", "blocked_count", "task_name", "task_id", "key", "is_key_known")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -2212,6 +2229,8 @@ class UnfinishedJob(_message.Message):
     BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
     TASK_NAME_FIELD_NUMBER: _ClassVar[int]
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    IS_KEY_KNOWN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     offset: int
@@ -2223,7 +2242,51 @@ class UnfinishedJob(_message.Message):
     blocked_count: int
     task_name: str
     task_id: str
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., state: _Optional[str] = ..., attempt_count: _Optional[int] = ..., due_ms: _Optional[int] = ..., member_id: _Optional[str] = ..., error: _Optional[str] = ..., blocked_count: _Optional[int] = ..., task_name: _Optional[str] = ..., task_id: _Optional[str] = ...) -> None: ...
+    key: bytes
+    is_key_known: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., state: _Optional[str] = ..., attempt_count: _Optional[int] = ..., due_ms: _Optional[int] = ..., member_id: _Optional[str] = ..., error: _Optional[str] = ..., blocked_count: _Optional[int] = ..., task_name: _Optional[str] = ..., task_id: _Optional[str] = ..., key: _Optional[bytes] = ..., is_key_known: _Optional[bool] = ...) -> None: ...
+
+class JobRef(_message.Message):
+    __slots__ = ("topic", "partition", "offset", "key", "attempt_count")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    offset: int
+    key: bytes
+    attempt_count: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., key: _Optional[bytes] = ..., attempt_count: _Optional[int] = ...) -> None: ...
+
+class ChangeJobsRequest(_message.Message):
+    __slots__ = ("group", "change", "jobs", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    change: JobChange
+    jobs: _containers.RepeatedCompositeFieldContainer[JobRef]
+    dry_run: bool
+    def __init__(self, group: _Optional[str] = ..., change: _Optional[_Union[JobChange, str]] = ..., jobs: _Optional[_Iterable[_Union[JobRef, _Mapping]]] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+
+class ChangeJobsResponse(_message.Message):
+    __slots__ = ("jobs",)
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedCompositeFieldContainer[ChangedJob]
+    def __init__(self, jobs: _Optional[_Iterable[_Union[ChangedJob, _Mapping]]] = ...) -> None: ...
+
+class ChangedJob(_message.Message):
+    __slots__ = ("result", "attempt_count", "warning")
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
+    result: str
+    attempt_count: int
+    warning: str
+    def __init__(self, result: _Optional[str] = ..., attempt_count: _Optional[int] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class ConfigureQueueRequest(_message.Message):
     __slots__ = ("group", "configs")
