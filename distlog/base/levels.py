@@ -120,7 +120,7 @@ SHRINKING_MOVES_LEVEL = 8
 # The idle windows of Kafka producers stay while their table has room.
 DORMANT_WINDOWS_LEVEL = 8
 
-# --- This version ---------------------------------------------------------------------------------
+# --- 0.8.0 ----------------------------------------------------------------------------------------
 
 # The mirror of another distlog stores the time of its promotion, from which its retention counts.
 PROMOTION_TIMES_LEVEL = 9
@@ -129,4 +129,9 @@ AWAITED_COMMITS_LEVEL = 9
 # Queues may be ordered.  An older leader would ignore that setting.
 ORDERED_QUEUES_LEVEL = 9
 
-HIGHEST_LEVEL = 9
+# --- This version ---------------------------------------------------------------------------------
+
+# Queues may be paused.  An older leader would ignore that setting.
+PAUSED_QUEUES_LEVEL = 10
+
+HIGHEST_LEVEL = 10

@@ -17,6 +17,7 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import RealDisk
+from distlog.base.queue_pause import PAUSED
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.partitions import log_name
 from distlog.security.passwords import Mechanism, credential_of, salted
@@ -97,6 +98,7 @@ LEVELS = {
     "0.6.0": 7,
     "0.7.0": 8,
     "0.8.0": 9,
+    "0.9.0": 10,
 }
 RELEASES = DATA / "releases"
 BEGIN_MS = 1_700_000_000_000
@@ -441,6 +443,9 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_distlog_mirror(writer, "promoted")
         write_distlog_mirror(writer, "promoted-later")
         write_promotion(writer, "promoted")
+    if level >= 10:
+        writer.commit(RaiseLevel(10))
+        writer.commit(ConfigureQueue("packers", ((PAUSED, "true"),)))
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -470,6 +475,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_mirror(writer, 5_000_000_004, [5_000_000_007])
     if level >= 9:
         write_promotion(writer, "promoted-later")
+    if level >= 10:
+        writer.commit(ConfigureQueue("packers", ((PAUSED, ""),)))
     node.close()
     for topic in writer.topics.values():
         start_offset = topic["start_offset"]

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from distlog.base.levels import PAUSED_QUEUES_LEVEL
+from distlog.base.queue_pause import PAUSED, has_pause
 from distlog.base.shard_roles import data_shards_in
 from distlog.cluster.queues.changes import (
     CheckNewTopic,
@@ -27,7 +29,7 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
-from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader
+from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader, QueueNotFound
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ConfigureQueue, DeleteQueue, StartOnShards, StartQueue
 from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS, Gap, gap_of, refuse_gap
@@ -144,6 +146,10 @@ class QueueAdmin:
     def dead_letter_gap(self, name: str) -> Gap | None:
         return gap_of(self._attachment.state, name)
 
+    @property
+    def pause_raises_level(self) -> bool:
+        return self._attachment.state.level < PAUSED_QUEUES_LEVEL
+
     def check_settings(self, configs: Mapping[str, str]) -> None:
         """Raise InvalidRequest unless a queue may have these settings.  Works on any node."""
         for each in configs.keys() - CONFIGS.keys():
@@ -157,8 +163,13 @@ class QueueAdmin:
     def check(
         self, name: str, configs: Mapping[str, str], topics: Sequence[str] = ()
     ) -> ConfigureQueue:
-        """Return the command for `configure`.  Raises InvalidRequest.  Works on any node."""
+        """Return the command for `configure`.  Works on any node.
+
+        Raises InvalidRequest, and QueueNotFound instead of creating a queue to pause or resume it.
+        """
         self.check_settings(configs)
+        if self.configs(name) is None and (has_pause(configs) or configs.keys() == {PAUSED}):
+            raise QueueNotFound(name)
         present = self.configs(name) or {}
         dead_letters = configs.get(DEAD_LETTER_TOPIC)
         if dead_letters and dead_letters != present.get(DEAD_LETTER_TOPIC):

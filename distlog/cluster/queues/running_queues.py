@@ -260,10 +260,11 @@ class RunningQueues:
         return dispatcher.next_work_ms(now_ms, self.readable_end(queue, partition), room)
 
     def is_paused(self, queue: RunningQueue, dispatcher: Dispatcher) -> bool:
-        """Tell whether a partition hands out no records, because of a move or a new leader."""
+        """Tell whether a partition hands out no records: for a pause, a move or a new leader."""
         partition_id = dispatcher.partition.partition_id
         return (
-            partition_id in self.paused_ids
+            queue.settings.is_paused
+            or partition_id in self.paused_ids
             or partition_id in self._attachment.state.moves.quiesced_ids
             or self.is_held_back(queue)
         )

@@ -10,7 +10,7 @@ By default, workers of different topics name different dead-letter topics.  That
 no reason for a refusal.
 
 A worker can make a queue ordered, but never unordered.  If it asks for an order that the queue does
-not get, it is refused.
+not get, it is refused.  A worker can neither pause nor resume its queue.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 
+from distlog.base.queue_pause import PAUSED
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest
 from distlog.security.operations import Operation
@@ -31,8 +32,9 @@ REMEDY = "Use another group, or the same options, or `distlog queue configure`"
 
 
 def worker_configs(given: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings of a worker, without one that would end the order of its queue."""
+    """Return the settings of a worker, without those that only an administrator may change."""
     configs = dict(given)
+    configs.pop(PAUSED, None)
     if configs.get(ORDERED, "").lower() in ("", "false"):
         configs.pop(ORDERED, None)
     return configs

@@ -8,7 +8,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from distlog.base.levels import FOLDING_LEVEL, ORDERED_QUEUES_LEVEL, QUEUES_LEVEL
+from distlog.base.levels import (
+    FOLDING_LEVEL,
+    ORDERED_QUEUES_LEVEL,
+    PAUSED_QUEUES_LEVEL,
+    QUEUES_LEVEL,
+)
+from distlog.base.queue_pause import PAUSE_FEATURE, has_pause
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     DistlogError,
@@ -16,6 +22,7 @@ from distlog.errors import (
     GroupProtocolMismatch,
     InvalidRequest,
     Overloaded,
+    QueueNotFound,
 )
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
 from distlog.state.entry import Command
@@ -42,6 +49,7 @@ from distlog.state.tables import State
 QUEUES = Need(QUEUES_LEVEL, "Queues and share groups")
 FOLDING = Need(FOLDING_LEVEL, "Delayed jobs beyond the limit of a queue")
 ORDERING = Need(ORDERED_QUEUES_LEVEL, "Ordered queues")
+PAUSING = Need(PAUSED_QUEUES_LEVEL, PAUSE_FEATURE)
 # The cursors of a StartQueue replace existing positions.
 FLAG_RESET = 1
 
@@ -66,7 +74,7 @@ def check_exists(
 class ConfigureQueue(Command):
     """Create a queue unless it exists, and change the named settings.
 
-    The value "" restores a setting's default.
+    The value "" restores a setting's default.  A command that pauses creates no queue.
     """
 
     queue: str
@@ -85,12 +93,17 @@ CONFIGURE = Codec[ConfigureQueue](
 
 
 def need_of_configure(command: ConfigureQueue) -> Need:
-    return ORDERING if has_order(dict(command.configs)) else QUEUES
+    configs = dict(command.configs)
+    if has_pause(configs):
+        return PAUSING
+    return ORDERING if has_order(configs) else QUEUES
 
 
 def check_configure(state: State, command: ConfigureQueue) -> DistlogError | None:
     if command.queue in state.queues.by_name:
         return _check_dead_letter_topic(state, command)
+    if has_pause(dict(command.configs)):
+        return QueueNotFound(command.queue)
     if not is_group_name(command.queue):
         return InvalidRequest(
             "group", "the name must be 1 to 255 bytes of UTF-8 without control characters"
@@ -114,8 +127,10 @@ def _check_dead_letter_topic(state: State, command: ConfigureQueue) -> DistlogEr
 def apply_configure(state: State, command: ConfigureQueue) -> None:
     queue = state.queues.by_name.setdefault(command.queue, StoredQueue())
     changed = queue.configs | dict(command.configs)
+    # An order or a pause must hold on all shards once the client has its answer.
+    is_awaited = has_order(changed) or has_pause(changed) != has_pause(queue.configs)
     queue.configs = {name: text for name, text in changed.items() if text}
-    queue_metadata.announce_settings(state, command.queue)
+    queue_metadata.announce_settings(state, command.queue, is_awaited=is_awaited)
 
 
 def configure_key(_state: State, command: ConfigureQueue | StartOnShards) -> str:

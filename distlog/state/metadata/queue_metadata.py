@@ -12,7 +12,6 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from distlog.state.queues.settings import has_order
 from distlog.state.queues.table import Position, StoredQueue
 from distlog.state.shards.records import (
     DropQueue,
@@ -32,7 +31,7 @@ FROM_BEGINNING = TopicStart()
 def queue_key(name: str) -> str:
     """Return the key of a queue's settings and topics.
 
-    Clients wait for this key only while the queue is ordered.
+    Clients wait for this key only while the queue is ordered, and when its pause changes.
     """
     return f"queue {name}"
 
@@ -69,12 +68,11 @@ def put_cursors(
 # --- Shard 0 -------------------------------------------------------------------------------------
 
 
-def announce_settings(state: State, name: str) -> None:
+def announce_settings(state: State, name: str, *, is_awaited: bool) -> None:
     if state.shards.metadata_logs:
         queue = state.queues.by_name[name]
         record = PutQueue(name, tuple(queue.configs.items()))
-        # The order must hold for each job that is written after the client has its answer.
-        awaited_by = shards_of(topics_of(state, queue)) if has_order(queue.configs) else ()
+        awaited_by = shards_of(topics_of(state, queue)) if is_awaited else ()
         state.shards.announce(record, queue_key(name), awaited_by=awaited_by)
 
 

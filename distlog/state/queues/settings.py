@@ -1,6 +1,7 @@
 """The settings of a queue, under the names of Kafka's share groups.
 
-Only the leader parses the settings; applying a command stores their text, and reads only `ORDERED`.
+Only the leader parses the settings.  Applying a command stores their text, and reads only `ORDERED`
+and `PAUSED`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from distlog.base.queue_pause import PAUSED
 from distlog.errors import InvalidRequest
 
 DURATION = re.compile(
@@ -51,6 +53,8 @@ class QueueSettings:
     # Whether a record waits until all earlier records with its key are finished.
     # Older shards omit it.
     is_ordered: bool = False
+    # Whether the queue hands out no records.  Older shards omit it.
+    is_paused: bool = False
 
 
 def _number(low: int, high: int) -> Callable[[str], int]:
@@ -115,6 +119,7 @@ CONFIGS = {
     "distlog.delays.enable": Config("has_delays", "false", _flag),
     "distlog.resume.enable": Config("resumes", "false", _flag),
     ORDERED: Config("is_ordered", "false", _flag),
+    PAUSED: Config("is_paused", "false", _flag),
 }
 
 

@@ -202,6 +202,8 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (33, 1, ArchiveSegment(1, SEGMENT)),
     (34, 1, TrimLocal(1, 2)),
     (35, 5, ConfigureQueue("q", (("a", "b"), ("c", "")))),
+    (35, 5, ConfigureQueue("q", (("distlog.pause.enable", "false"),))),
+    (35, 10, ConfigureQueue("q", (("distlog.pause.enable", "True"),))),
     (36, 5, StartQueue("q", ((1, 2), (3, 4)), is_reset=True)),
     (37, 5, DeleteQueue("q", (1, 2))),
     (38, 5, SettleRecords("q", 1, 2, (Row(3, 4, 5, 6, 7, 1), Row(8, 9, status=2)))),

@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+from distlog.base.queue_pause import PAUSED, has_pause
 from distlog.errors import (
     DistlogError,
     GroupProtocolMismatch,
     InvalidRequest,
     NotAuthorized,
+    QueueNotFound,
     UpgradeNeeded,
 )
 from distlog.security.operations import Operation
@@ -59,6 +61,9 @@ def group_entries(context: KafkaContext, name: str, own: GroupTiming) -> list[Co
     """Return the settings of a group.  As in Kafka, a name without a group has the defaults."""
     given = dict(context.log.queue_admin.configs(name) or {})
     defaults = {key: config.default for key, config in CONFIGS.items()}
+    if not has_pause(given):
+        # A tool that writes the described settings back must not end a later pause.
+        del defaults[PAUSED]
     for key, value, usual in zip(TIMING_CONFIGS, own, _default_timing(context), strict=True):
         defaults[key] = str(usual)
         if value:
@@ -96,7 +101,7 @@ async def change_group(
     """Change the settings of a group at any node, as `change_topic` does.
 
     Args:
-        replaces: Settings that `changes` does not name get their defaults.
+        replaces: Settings that `changes` does not name get their defaults, but a pause stays.
     """
     access = request.access(Operation.CONFIGURE_QUEUE)
     code = 0
@@ -106,6 +111,7 @@ async def change_group(
         if access is not None:
             access.check_group(name)
         configs = dict.fromkeys(CONFIGS | TIMING_CONFIGS, "") if replaces else {}
+        configs.pop(PAUSED, None)
         configs |= _texts(changes)
         store = partial(_store, context, access, name, configs, validate_only)
         await retry(context, request, access, store, metadata_key=queue_key(name))
@@ -117,7 +123,7 @@ async def change_group(
         code = Code.INVALID_CONFIG
         problem = f"{error.field} {error.problem}"
         outcome = error.reason
-    except (NotAuthorized, UpgradeNeeded, GroupProtocolMismatch) as error:
+    except (NotAuthorized, UpgradeNeeded, GroupProtocolMismatch, QueueNotFound) as error:
         code, problem = share_refusal_of(error)
         outcome = error.reason
     except DistlogError as error:
