@@ -315,7 +315,8 @@ def _column(figures: Sequence[Figure], heading: str) -> dict[str, str]:
     """Return the cells under a heading, by the labels of their rows."""
     cells = {}
     for figure in figures:
-        label, _, name = figure.name.partition(": ")        if name != heading:
+        label, _, name = figure.name.partition(": ")
+        if name != heading:
             continue
         if figure.baseline:
             ratios = [each / figure.baseline for each in figure.runs]
