@@ -22,6 +22,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     unread_delays finds the delayed jobs that no worker has reached, for the counts
     dispatch      decides which records of one partition a member gets; no clock, no event loop
     key_lines     lines up the jobs of an ordered queue by key
+    turns         keeps retries from starving new jobs
     crashes       finds the record that crashes its workers, and spares its neighbours
     schedule      finds delayed rows in the order of their times
     capacity      the limits of delayed, retried and blocked jobs

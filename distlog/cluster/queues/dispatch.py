@@ -18,10 +18,11 @@ from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic
 from distlog.cluster.queues.key_lines import KeyLines
 from distlog.cluster.queues.record_cache import CHUNK_COUNT_MAX, Chunk, size_of
 from distlog.cluster.queues.schedule import Entry, Schedule
+from distlog.cluster.queues.turns import RetryTurns
 from distlog.records.delays import due_ms_of
 from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
-from distlog.state.queues.rows import Row, Status, are_delayed, are_folded
+from distlog.state.queues.rows import Row, RowArray, Status, are_delayed, are_folded
 from distlog.state.queues.settings import QueueSettings
 from distlog.state.queues.table import Position, QueueTable
 from distlog.state.topics import Partition
@@ -103,6 +104,8 @@ class Lock:
     expires_s: float
     is_trial: bool = False
     has_begun: bool = False
+    # Only in an ordered queue: an earlier delivery has succeeded, so any end of this lock accepts.
+    is_accepted: bool = False
     # Only in an embedded log: the row that is stored in case the process dies.
     crash_row: Row | None = None
 
@@ -174,6 +177,7 @@ class Source(NamedTuple):
     advance: Callable[[int], None]
     is_fresh: bool = False
     may_unfold: bool = False
+    is_retry: bool = False
 
 
 class Dispatcher:
@@ -193,11 +197,13 @@ class Dispatcher:
         # Only in an ordered queue: why the record at `scanned` could not be read, or "".
         self.scan_problem = ""
         # Invariant: an unfinished record is fresh, blocked, locked, settling, a suspect, parked, a
-        # pending finding, or in one of the next three: the schedule of delayed rows, the schedule
-        # of folded rows, or the heap of all other ranges.
+        # pending finding, or in one of the next four: the schedule of delayed rows, the schedule
+        # of folded rows, the heap of retries with a delay, or the heap of all other ranges.
         self._delays = Schedule(position, are_delayed)
         self._folds = Schedule(position, are_folded)
+        self._retries: list[Entry] = []
         self._ranges: list[Entry] = []
+        self._turns = RetryTurns()
         # The latest time at which `unblock` has scheduled a record.
         self._unblocked_ms = 0
         # Due ranges that could not be read, as (first, end).
@@ -236,11 +242,12 @@ class Dispatcher:
         if is_ordered:
             self.lines = KeyLines()
             self.scanned = self.position.first_unfinished
+            self._retries = []
             self._ranges = []
         else:
             self.lines = None
             self.scanned = self.position.cursor
-            self._ranges = _other_entries(self.position)
+            self._retries, self._ranges = _other_entries(self.position)
         self.scan_problem = ""
         self.surplus_from = None
         self.reschedule()
@@ -252,6 +259,12 @@ class Dispatcher:
     def schedule(self, due_ms: int, first: int, end: int) -> None:
         """Look at the range [first, end) again at `due_ms`."""
         heapq.heappush(self._ranges, (due_ms, first, end))
+
+    def schedule_row(self, row: Row) -> None:
+        """Look at a row again when it is due."""
+        is_retry = row.due_ms and row.delivery_count and row.status == Status.WAITING
+        heap = self._retries if is_retry else self._ranges
+        heapq.heappush(heap, (row.due_ms, row.first, row.end))
 
     def unblock(self, first: int, end: int, now_ms: int) -> None:
         """Schedule the successor of each head in [first, end) that is finished or trimmed."""
@@ -270,7 +283,7 @@ class Dispatcher:
         """Keep the unblocked records due if the clock has gone back."""
         if now_ms >= self._unblocked_ms:
             return
-        # `fill` schedules the retries among these ranges again, by their rows.
+        # `fill` schedules the delayed jobs among these ranges again, by their rows.
         self._ranges = [
             (min(due_ms, now_ms) if due_ms <= self._unblocked_ms else due_ms, first, end)
             for due_ms, first, end in self._ranges
@@ -304,8 +317,8 @@ class Dispatcher:
         self._follow_clock(now_ms)
         begin_ms = 0 if room.may_begin_jobs else now_ms + FULL_PAUSE_MS
         times = []
-        if self._ranges:
-            due_ms, _, _ = self._ranges[0]
+        for heap in filter(None, (self._ranges, self._retries)):
+            due_ms, _, _ = heap[0]
             times.append(due_ms)
         if self._parked:
             times.append(self._parked_until_ms)
@@ -352,7 +365,7 @@ class Dispatcher:
             return
         if not self._parked:
             self._parked_until_ms = until_ms
-        heaps = self._ranges, self._delays.upcoming()
+        heaps = self._ranges, self._retries, self._delays.upcoming()
         heap = next((each for each in heaps if _begins_at(each, wanted.offset)), None)
         if wanted.offset in self.suspects:
             del self.suspects[wanted.offset]
@@ -390,7 +403,7 @@ class Dispatcher:
             source = self._next_source(take, end, room)
             if source is None:
                 return None
-            first, stop, advance, is_fresh, may_unfold = source
+            first, stop, advance, is_fresh, may_unfold, is_retry = source
             rows = self.position.unfinished(max(first, self.partition.start_offset), stop)
             row = next(rows, None)
             steps += 1
@@ -405,7 +418,7 @@ class Dispatcher:
             elif lines is None and row.due_ms > take.now_ms:
                 # Schedule the row again: if the clock has gone back, no other entry covers the row.
                 advance(row.end)
-                self.schedule(row.due_ms, row.first, row.end)
+                self.schedule_row(row)
             elif (chunk := chunk_at(row.first, is_fresh)) is None:
                 if row.first > first:
                     # The wanted record must be the first of its source, for `pause`.
@@ -415,11 +428,11 @@ class Dispatcher:
             else:
                 part = row.part(row.first, min(row.end, chunk.end))
                 if lines is not None:
-                    reached = self._line_up(lines, chunk, range(row.first, stop), take.count)
+                    reached = self._line_up(lines, chunk, range(row.first, stop), take)
                 elif row.status == Status.FOLDED:
                     reached = self._unfold(part, chunk)
                 else:
-                    reached = self._visit(take, part, chunk)
+                    reached = self._visit_in_turn(take, part, chunk, is_retry=is_retry)
                 if is_fresh and room.has_surplus and self.surplus_from is None:
                     self.surplus_from = row.first
                 steps += reached - row.first
@@ -430,6 +443,7 @@ class Dispatcher:
         """Return the next range to look at; None if there is none, or the member begins to drain.
 
         The order is: suspects, folded rows, scheduled rows, parked ranges, fresh records.
+        During the turn of new jobs (turns.py), retries with a delay come last.
         """
         if self.suspects and (offset := self.suspect_for(take)) is not None:
             if take.member.isolation.is_quiet(take.now_s):
@@ -446,15 +460,21 @@ class Dispatcher:
         delays = self._delays.upcoming()
         if delays and room.may_begin_jobs and (not heap or delays[0] < heap[0]):
             heap = delays
+        retries = self._retries
+        if retries and not self._turns.new_count_max and (not heap or retries[0] < heap[0]):
+            heap = retries
         if _is_due(heap, take.now_ms):
             _, first, stop = heap[0]
-            return Source(first, stop, partial(_pass_first, heap))
+            return Source(first, stop, partial(_pass_first, heap), is_retry=heap is retries)
         if self._parked and self._parked_until_ms <= take.now_ms:
             first, stop = self._parked[0]
             return Source(first, stop, self._pass_parked)
         may_scan = room.may_begin_jobs and room.may_look_ahead
         if self.scanned < end and may_scan and self._fresh_paused_ms <= take.now_ms:
             return Source(self.scanned, end, self._pass_fresh, is_fresh=True)
+        if _is_due(retries, take.now_ms):
+            _, first, stop = retries[0]
+            return Source(first, stop, partial(_pass_first, retries), is_retry=True)
         return None
 
     def suspect_for(self, take: Take) -> int | None:
@@ -484,15 +504,18 @@ class Dispatcher:
 
     def _pass_fresh(self, offset: int) -> None:
         self.scanned = offset
+        # Only fresh records end a series, or a trickle of delayed jobs would let them starve.
+        self._turns.retry_count = 0
         self.scan_problem = ""
 
-    def _line_up(self, lines: KeyLines, chunk: Chunk, fresh: range, head_count_max: int) -> int:
+    def _line_up(self, lines: KeyLines, chunk: Chunk, fresh: range, take: Take) -> int:
         """Add the unfinished records of a chunk to their lines, and schedule the heads.
 
         Returns the first offset that was not handled.
         """
         end = min(fresh.stop, chunk.end)
         head_count = 0
+        head_count_max = min(take.count, self._turns.new_count_max or take.count)
         for row in self.position.unfinished(fresh.start, end):
             offset = row.first
             is_folded = row.status == Status.FOLDED
@@ -507,10 +530,26 @@ class Dispatcher:
                     continue
                 if lines.add(record.offset, record.key):
                     head_count += 1
-                    self.schedule(row.due_ms, record.offset, offset)
+                    self.schedule_row(row.part(record.offset, offset))
             if offset < row.end and not is_folded:
                 self._skip(row, offset, row.end)
         return end
+
+    def _visit_in_turn(self, take: Take, row: Row, chunk: Chunk, *, is_retry: bool) -> int:
+        """Call `_visit` for the part of a row that fits into the present turn."""
+        turns = self._turns
+        if is_retry:
+            count_max = turns.retry_count_max
+            count = turns.count_retries
+        elif turns.new_count_max and not row.delivery_count:
+            count_max = turns.new_count_max
+            count = turns.count_new_jobs
+        else:
+            return self._visit(take, row, chunk)
+        before = len(take.taken)
+        reached = self._visit(take, row.part(row.first, min(row.end, row.first + count_max)), chunk)
+        count(len(take.taken) - before)
+        return reached
 
     def _visit(self, take: Take, row: Row, chunk: Chunk) -> int:
         """Handle the records of a due row in order, while the take has room.
@@ -615,12 +654,17 @@ class Dispatcher:
             lock.member.isolation.count_lost(-1, is_trial=lock.is_trial)
 
 
-def _other_entries(position: Position) -> list[Entry]:
-    """Return a heap of the rows that are neither delayed nor folded."""
+def _other_entries(position: Position) -> tuple[list[Entry], list[Entry]]:
+    """Return the rows that are neither delayed nor folded, in the two heaps of `schedule_row`."""
     if not position.rows.usage.retry_row_count:
-        return []
+        return [], []
     rows = position.rows.array()
     rows = rows[~are_delayed(rows) & ~are_folded(rows)]
+    are_retries = (rows["due_ms"] > 0) & (rows["status"] == Status.WAITING)
+    return _heap_of(rows[are_retries]), _heap_of(rows[~are_retries])
+
+
+def _heap_of(rows: RowArray) -> list[Entry]:
     columns = [rows[name].tolist() for name in ("due_ms", "first", "end")]
     entries = list(zip(*columns, strict=True))
     heapq.heapify(entries)

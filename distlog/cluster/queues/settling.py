@@ -116,11 +116,14 @@ class Settling:
         self, dispatcher: Dispatcher, rows: Sequence[Row], done: asyncio.Future[Any]
     ) -> None:
         is_refused = done.cancelled() or done.exception() is not None
-        pause_ms = self._clock.wall_ms() + REFUSED_PAUSE_MS if is_refused else 0
+        pause_ms = self._clock.wall_ms() + REFUSED_PAUSE_MS
         _end_settling(dispatcher, _offsets(rows))
         unfinished = [row for row in rows if is_refused or row.status != Status.FINISHED]
         for row in _merged(unfinished):
-            dispatcher.schedule(max(row.due_ms, pause_ms), row.first, row.end)
+            if is_refused:
+                dispatcher.schedule(max(row.due_ms, pause_ms), row.first, row.end)
+            else:
+                dispatcher.schedule_row(row)
         self.offer_next(dispatcher, rows)
 
     def offer_next(self, dispatcher: Dispatcher, rows: Sequence[Row]) -> None:

@@ -265,7 +265,7 @@ async def test_jobs_with_one_due_time_cost_one_range(cluster):
     assert len(dispatcher.position.rows.array()) == 1
     taken = await take(log, member, 50, wait_s=5)
     await settle(log, member, taken, Action.RETRY, delay_ms=1000)
-    assert (len(taken), len(dispatcher._ranges)) == (50, 1)
+    assert (len(taken), len(dispatcher._retries)) == (50, 1)
 
 
 @pytest.fixture
