@@ -39,6 +39,11 @@ class Action(Enum):
     RENEW = auto()
     # The member has not begun the record, so the delivery does not count.
     RETURN = auto()
+    # ACCEPT.  If another member has the lock in an ordered queue, accept when that lock ends.
+    LASTING_ACCEPT = auto()
+
+
+ACCEPTS = (Action.ACCEPT, Action.LASTING_ACCEPT)
 
 
 class Outcome(NamedTuple):
@@ -73,9 +78,7 @@ class Outcomes:
         An outcome counts only if the member has the record's lock.
 
         Args:
-            accepts_late: An ACCEPT counts even without the lock.  In an ordered queue it does not
-                count while another member has the lock, because the next job must wait for that
-                member.
+            accepts_late: An ACCEPT counts even without the lock.  `_accept_late` has the limits.
 
         Raises GroupMemberUnknown and InvalidRequest, and has then changed nothing.
         """
@@ -86,8 +89,6 @@ class Outcomes:
         ended = []
         returned = []
         accepted: defaultdict[Dispatcher, list[int]] = defaultdict(list)
-        # A late accept may split a row, so it needs room below the limit of retries.
-        accepts_late = accepts_late and self._capacity.retry_fullness(queue.stored) < 1
         partition_ids = dict.fromkeys([each.partition_id for each in outcomes])
         dispatchers = {
             each: self._running.dispatcher(member.queue, queue, each) for each in partition_ids
@@ -97,11 +98,11 @@ class Outcomes:
             dispatcher = dispatchers[partition_id]
             lock = None if dispatcher is None else dispatcher.locks.get(offset)
             is_counted = lock is not None and lock.member is member
-            if action is Action.ACCEPT:
-                is_taken = lock is not None and queue.settings.is_ordered
-                if not is_counted and accepts_late and not is_taken:
-                    own = self._running.own_dispatcher(member, queue, partition_id, offset)
-                    is_counted = own is not None
+            if lock is not None and lock.is_accepted and is_counted and action is not Action.RENEW:
+                action = Action.ACCEPT
+            if action in ACCEPTS:
+                if not is_counted and accepts_late:
+                    is_counted = self._accept_late(member, queue, outcome)
                 if is_counted and dispatcher is not None:
                     accepted[dispatcher].append(offset)
                     if lock is not None:
@@ -130,6 +131,29 @@ class Outcomes:
                 queue.wakeups.update(dispatcher)
             queue.wakeups.offer(member)
         return counted, pending
+
+    def _accept_late(self, member: Member, queue: RunningQueue, outcome: Outcome) -> bool:
+        """Tell whether an ACCEPT without the lock counts now.  Note one that will count later."""
+        offset = outcome.offset
+        dispatcher = self._running.own_dispatcher(member, queue, outcome.partition_id, offset)
+        if dispatcher is None:
+            return False
+        lock = dispatcher.locks.get(offset)
+        if lock is not None and queue.settings.is_ordered:
+            # The next job of the key must wait for the member that has the lock.
+            if outcome.action is Action.LASTING_ACCEPT:
+                lock.is_accepted = True
+            return False
+        # A late accept may split a row, so it needs room.  The look-ahead limits the heads.
+        is_head = dispatcher.lines is not None and offset in dispatcher.lines.heads
+        return is_head or self._capacity.retry_fullness(queue.stored) < 1
+
+    def _finish_if_accepted(self, lock: Lock) -> bool:
+        """Finish the record of an ended lock if an earlier delivery has succeeded, and tell so."""
+        if lock.is_accepted:
+            self._settling.errors.drop(lock.dispatcher, lock.row.first)
+            self._settling.accept(lock.dispatcher, [lock.row.first])
+        return lock.is_accepted
 
     @staticmethod
     async def stored(pending: Sequence[asyncio.Future[Any]]) -> None:
@@ -181,11 +205,11 @@ class Outcomes:
 
     def release(self, queue: RunningQueue, locks: Iterable[Lock]) -> None:
         """End locks as if their member had asked for an immediate retry."""
-        ended = [
-            (each.dispatcher, each.row, Outcome(0, each.row.first, Action.RETRY)) for each in locks
-        ]
-        for dispatcher, row, _ in ended:
-            dispatcher.unlock(dispatcher.locks[row.first])
+        ended = []
+        for lock in list(locks):
+            lock.dispatcher.unlock(lock)
+            if not self._finish_if_accepted(lock):
+                ended.append((lock.dispatcher, lock.row, Outcome(0, lock.row.first, Action.RETRY)))
         self._store(queue, ended)
 
     def lose(self, queue: RunningQueue, locks: Iterable[Lock]) -> None:
@@ -197,6 +221,8 @@ class Outcomes:
         for lock, row in crashed:
             lock.dispatcher.unlock(lock)
             self._settling.counts["lock_lost"] += 1
+            if self._finish_if_accepted(lock):
+                continue
             if row.status == Status.FAILED:
                 self._settling.fail(lock.dispatcher, queue.settings, row, LOCK_LOST)
             else:
@@ -231,7 +257,7 @@ class Outcomes:
         """End locks without counting their deliveries."""
         for lock in locks:
             lock.dispatcher.unlock(lock)
-        self._offer_again(locks)
+        self._offer_again([lock for lock in locks if not self._finish_if_accepted(lock)])
 
     def _offer_again(self, locks: Sequence[Lock]) -> list[asyncio.Future[Any]]:
         """Make the records of ended locks available, as if they had not been delivered."""
