@@ -37,6 +37,7 @@ from benchmarks.storage.speed import LIMITS, MIB, block_of, timed
 from distlog.base.disk import RealDisk
 from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
+from distlog.storage.log_mark import MarkFile
 
 # Bytes between two syncs while the history is written, as a checkpoint would have it.
 SYNC_INTERVAL = 256 * MIB
@@ -61,15 +62,8 @@ def history_figures(directory: Path, runs: int, size: int, tail: int) -> list[Fi
     label = f"{size / (1 << 30):.3g} GiB"
     return [
         Figure(f"writing {label}, syncs included", "MB/s", [written["speed"]]),
-        Figure(
-            f"opening {label} after kill -9, but for the check of the tail",
-            "s",
-            of("open_s"),
-            at_most=1.0,
-        ),
+        Figure(f"opening {label} after kill -9", "s", of("open_s"), at_most=1.0),
         Figure("the same, nothing of it in memory, as after a reboot", "s", cold),
-        Figure(f"checking the tail of {tail >> 20} MiB alone", "s", of("check_s")),
-        Figure(f"opening {label} at a checkpoint", "s", of("open_at_s"), at_most=1.0),
         Figure("memory that is not a map, once open", "MiB", of("memory_mib"), at_most=32),
         Figure("the same, after reads all over it", "MiB", of("memory_read_mib"), at_most=32),
         Figure("descriptors of an open log that nobody reads", "", of("descriptors"), at_most=7),
@@ -156,21 +150,13 @@ def measure_open(path: str, tail: int) -> None:
     block_count = tail // block.size
 
     before = _anonymous_mib()
-    begin = time.perf_counter()
-    log = Log.open(RealDisk(), path, LIMITS)
-    opened = time.perf_counter() - begin
-    tail_begin = log.next_offset - block_count * block.record_count
-    result = {"memory_mib": _anonymous_mib() - before}
-    result["descriptors"] = len([name for name in _descriptors() if name.startswith(path)])
-    result["maps"] = Path("/proc/self/maps").read_text().count(path)
-    # The same bytes, read and checked again: what the opening did beside everything else.
-    result["check_s"] = _tail_check_s(log, tail_begin, block.size, block_count)
-    result["open_s"] = max(0.0, opened - result["check_s"])
-    mark = log.mark()
-    log.discard()
+    # The mark of the last sync stands for that of a checkpoint.
+    mark = MarkFile.open(RealDisk(), path).mark
     begin = time.perf_counter()
     log = Log.open_at(RealDisk(), path, LIMITS, mark)
-    result["open_at_s"] = time.perf_counter() - begin
+    result = {"open_s": time.perf_counter() - begin, "memory_mib": _anonymous_mib() - before}
+    result["descriptors"] = len([name for name in _descriptors() if name.startswith(path)])
+    result["maps"] = Path("/proc/self/maps").read_text().count(path)
     sample_count = SAMPLES_PER_MIB * tail // MIB
     result |= _costs(log, path, sample_count)
     random = Random(1)
@@ -183,18 +169,6 @@ def measure_open(path: str, tail: int) -> None:
     _die(result)
 
 
-def _tail_check_s(log: Log, offset: int, size: int, count: int) -> float:
-    if not count:
-        return 0.0
-    # Written by another process and dropped from memory, then read by the opening: in memory now,
-    # so this is the least it can be.
-    begin = time.perf_counter()
-    step = (log.next_offset - offset) // count
-    for number in range(count):
-        log.read(offset + number * step, size)
-    return time.perf_counter() - begin
-
-
 def _costs(log: Log, path: str, sample_count: int) -> dict[str, float]:
     """Return the microseconds of an append and of reads, here and in a log of 1 MiB, in turns."""
     small_path = f"{path}-small"
@@ -203,7 +177,7 @@ def _costs(log: Log, path: str, sample_count: int) -> dict[str, float]:
     while len(small.describe()) == 1:
         _append(small, block)
     small.close()
-    small = Log.open(RealDisk(), small_path, LIMITS)
+    small = Log.open_at(RealDisk(), small_path, LIMITS, small.mark())
     laps: dict[str, list[float]] = {}
     random = Random(2)
     # Of each, a MiB of a sealed segment that is in memory: what is compared is the log, not the

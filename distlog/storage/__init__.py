@@ -9,7 +9,7 @@
       segment_summary   sums the sizes of sealed segments, and finds them by time
       stored_times   keeps the greatest record time of each sealed segment across restarts
       retention      finds the segments that may be removed
-      recovery       decides what to keep, cut, rebuild or set aside when a log is opened
+      recovery       cuts a log back to a checkpoint's mark, and rebuilds or sets aside damage
       log_mark       a mark says how far a log was synced.  A checkpoint or the file `synced` has it
     journal          Raft's log
     data_directory   the identity and the layout of a node's directory
@@ -22,7 +22,7 @@
     remote_segment   reads such an object
     survey           checks a log without changing it, using segment_scan
     comparison       compares two copies of a log
-    legacy           the files of proglog-rs, which preceded distlog: read in place, or imported
+    legacy           the files of proglog-rs, which preceded distlog: inspected, or imported
 
 docs/change/formats.md documents every byte.  One thread owns a log.  Other threads get plans for
 sealed segments, and the functions that `begin_sync` and `begin_remove_trimmed` return.
@@ -36,8 +36,8 @@ Invariants
 - Space is reserved before it is written.  A full disk raises StorageFull before anything has
   changed.
 - Everything before a mark was synced, file names included, and is never cut away.  Reading damaged
-  data there raises CorruptBatch, the files stay, and all other data remains readable.  Everything
-  after the mark is intact or gone.  Only the mark distinguishes corruption from a torn tail.
+  data there raises CorruptBatch, the files stay, and all other data remains readable.  A start
+  removes everything after the checkpoint's mark, and the journal restores it.
 - The same appends give the same bytes: segments roll by limits that belong to the topic, and no
   clock or random number decides anything.
 - The index is a cache, and is rebuilt from the store where it is wrong.

@@ -8,8 +8,8 @@ they cover was synced.  The slot with the higher sequence and a right checksum c
     magic "DLOGMARK"   sequence u64   start_offset u64   next_offset u64   last_timestamp_ms i64
     segment_base_offset u64   store_position u64   zero u32   crc32c u32 of the 60 bytes before
 
-When a log is opened without a checkpoint, the mark distinguishes corruption from a torn tail:
-batches up to the mark were synced, and later ones may be missing in any part.
+A node goes by its checkpoint's mark.  `distlog verify` needs the log's own mark to tell corruption
+from a torn tail: batches up to the mark were synced, and later ones may be missing in any part.
 """
 
 from __future__ import annotations
@@ -91,9 +91,9 @@ class MarkFile:
         previous = newest_first[1][0] if len(newest_first) == 2 else None
         problem = ""
         if mark is None:
-            problem = f"{path} has no mark that can be read: what was synced is inferred"
+            problem = f"{path} has no mark that can be read: the checkpoint's mark counts"
         elif _damaged_in(data):
-            problem = f"{path} has a damaged mark: the other one, which may be older, counts"
+            problem = f"{path} has a damaged mark: the checkpoint's mark counts"
         return cls(disk, directory, mark, sequence, previous=previous, problem=problem)
 
     @classmethod
@@ -117,15 +117,13 @@ class MarkFile:
             self.write(mark)
         elif before_cut and self._previous is not None and _end(self._previous) > _end(mark):
             # A start has lowered the mark, and may have been killed before its sync.
-            self.confirm()
+            self._confirm()
 
-    def confirm(self) -> None:
+    def _confirm(self) -> None:
         """Sync the mark that was found: a killed process may have written it without a sync.
 
         Blocks.
         """
-        if self.mark is None:
-            return
         position = self._sequence % 2 * _SLOT_SIZE
         file = self._disk.open(self._path)
         try:
