@@ -137,7 +137,7 @@ torture: $(VENV)/installed-dev ## run the replication and system tests with ROUN
 	python -m pytest tests/system/celery/move_drill.py --timeout 0
 
 crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
-	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_verified.py \
+	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_single_reads.py \
 	    tests/unit/storage/journal/test_journal_recovery.py tests/unit/offline/test_verify_after_crash.py tests/simulation/failover/test_offline.py \
 	    --full-matrix --full-counts --timeout 0
 

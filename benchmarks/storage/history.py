@@ -195,7 +195,7 @@ def _costs(log: Log, path: str, sample_count: int) -> dict[str, float]:
             actions: dict[str, Callable[[], object]] = {
                 "append": lambda each=each: _append(each, block),
                 "read": lambda each=each, offset=offset: each.read(offset, 0),
-                "record": lambda each=each, offset=offset: each.read_record(offset),
+                "record": lambda each=each, offset=offset: each.plan_read(offset, 0).run_one(),
             }
             for key, action in actions.items():
                 action()

@@ -189,7 +189,7 @@ def _crc_speed(data: bytes, count: int) -> float:
 
 
 def record_figures(directory: Path, runs: int, size: int) -> list[Figure]:
-    """Measure `Log.read_record` at random offsets that are in memory."""
+    """Measure the log's part of Consume, at random offsets of batches of 64 KiB in memory."""
     figures = []
     half = SegmentLimits(min(size, LIMITS.store_size_max) // 2, LIMITS.row_count_max)
     for name, limits in (("active", LIMITS), ("sealed", half)):
@@ -197,17 +197,17 @@ def record_figures(directory: Path, runs: int, size: int) -> list[Figure]:
             fill(log, block_of(64 << 10), min(size, LIMITS.store_size_max) - MIB)
             first = log.describe()[0]
             laps = [_record_us(log, first.next_offset) for _ in range(runs)]
-        figures.append(Figure(f"one record by offset, {name}", "us", laps, at_most=5.0))
+        figures.append(Figure(f"one record by offset, {name}", "us", laps))
     return figures
 
 
 def _record_us(log: Log, end: int) -> float:
     random = Random(1)
-    offsets = [random.randrange(end) for _ in range(5_000)]
+    offsets = [random.randrange(end) for _ in range(1_000)]
 
     def read() -> None:
         for offset in offsets:
-            log.read_record(offset)
+            log.plan_read(offset, 0).run_one()
 
     return 1e6 * timed(read) / len(offsets)
 

@@ -1,8 +1,8 @@
 """The index of one segment: the position of each frame in the store.
 
 Rows have the legacy format: [8-byte LE offset][8-byte LE position], one for each frame, by its
-first offset.  If every frame is one record, row k belongs to base_offset + k, and a lookup is one
-read.  Kafka batches have several offsets, and the batch table counts the offsets without a row.
+first offset.  If every frame is one record, row k belongs to base_offset + k.
+Kafka batches have several offsets, and the batch table counts the offsets without a row.
 The index is a cache: recovery rebuilds it from store and table when they disagree.
 """
 
@@ -14,7 +14,6 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
-from distlog.errors import CorruptIndex, OffsetOutOfRange
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     KAFKA_HEADER_SIZE,
@@ -23,13 +22,14 @@ from distlog.records.block import (
     PREFIX,
     PREFIX_SIZE,
     Block,
+    frames_match,
     kafka_offset_count,
 )
 from distlog.storage.batch_table import BatchRow
 from distlog.storage.mapped_file import MappedFile
+from distlog.storage.stored_batch import StoredFrame
 
 ROW = struct.Struct("<QQ")
-TWO_ROWS = struct.Struct("<QQQQ")
 ROW_SIZE = 16
 # Clients hold offsets as signed numbers of 64 bits, so only a damaged row reaches this limit.
 OFFSET_LIMIT = 1 << 63
@@ -134,47 +134,30 @@ class Index:
         # Count the rows last, so that a reader on this thread never sees an unwritten row.
         self.row_count += len(positions)
 
-    def position(self, offset: int) -> int:
-        """Return the position of the frame of `offset`, in a segment where every offset has a row.
+    def find_frame(self, offset: int, batch: BatchRow, frames: bytes) -> StoredFrame | None:
+        """Return the place of a record in the verified frames of its batch.
 
-        Raises OffsetOutOfRange if the index has no such row, and CorruptIndex if the row names
-        another offset: rebuild the index then.
+        The batch must hold no Kafka batches.  Returns None if the index is wrong about the batch.
+
+        The index has no checksum, and a record may contain bytes that look like a frame.  So one
+        plausible row proves nothing: each position must follow from the length before it.
         """
-        number = self._number(offset)
-        data = self._file.read(number * ROW_SIZE, ROW_SIZE)
-        if len(data) == ROW_SIZE:
-            found, position = ROW.unpack(data)
-        else:
-            # A row beyond the end of the file counts as a row that names a wrong offset.
-            found = offset ^ 1
-            position = 0
-        if found != offset:
-            raise CorruptIndex(path=self.path, offset=offset, found=found)
-        return int(position)
-
-    def span(self, offset: int) -> tuple[int, int]:
-        """Return the position of the frame of `offset` and that of the next one, in one read.
-
-        There must be a next row.  Raises the errors of `position`, for either row.
-        """
-        number = self._number(offset)
-        data = self._file.read(number * ROW_SIZE, 2 * ROW_SIZE)
-        if len(data) == 2 * ROW_SIZE:
-            found, position, following, end = TWO_ROWS.unpack(data)
-            if found == offset and following == offset + 1:
-                return position, end
-        # These calls find out which of the two rows is wrong.
-        return self.position(offset), self.position(offset + 1)
-
-    def _number(self, offset: int) -> int:
-        number = offset - self.base_offset
-        if 0 <= number < self.row_count:
-            return number
-        raise OffsetOutOfRange(
-            offset=offset,
-            start_offset=self.base_offset,
-            high_watermark=self.base_offset + self.row_count,
-        )
+        first = batch.base_offset - self.base_offset - batch.unindexed_count
+        if not 0 <= first <= self.row_count - batch.record_count:
+            return None
+        size = batch.record_count * ROW_SIZE
+        rows = self._file.read(first * ROW_SIZE, size)
+        if len(rows) != size:
+            return None
+        positions = np.frombuffer(rows, "<u8")[1::2]
+        sizes = np.diff(positions, append=np.uint64(batch.end_position))
+        lengths = (sizes - np.uint64(PREFIX_SIZE)).astype("<u4")
+        if not frames_match(frames, lengths.tobytes()):
+            return None
+        # Use only the lengths from here on: the check has not seen the high bits of the positions.
+        number = offset - batch.base_offset
+        start = int(lengths[:number].sum()) + number * PREFIX_SIZE
+        return StoredFrame(offset, offset + 1, start, start + PREFIX_SIZE + int(lengths[number]))
 
     def rows(self, first: int, end: int) -> npt.NDArray[np.uint64]:
         """Return a copy of rows [first, end), with the columns offset and position."""

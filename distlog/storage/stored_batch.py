@@ -7,12 +7,18 @@ A batch may still be malformed, so every reader decodes it under `StoredBatch.gu
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import TracebackType
 from typing import NamedTuple
 
 from distlog.errors import CorruptBatch
-from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, FramesMalformed, split_exactly
+from distlog.records.block import (
+    ATTRIBUTE_KAFKA,
+    PREFIX_SIZE,
+    FramesMalformed,
+    crc32c,
+    split_exactly,
+)
 from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
 from distlog.records.kafka.fetching import native_records
 from distlog.records.kafka.reading import kafka_batches
@@ -91,6 +97,17 @@ class StoredBatch:
                 end = position + PREFIX_SIZE + len(data)
                 yield StoredFrame(offset, offset + 1, position, end)
                 position = end
+
+    def part(self, first: StoredFrame, last: StoredFrame) -> StoredBatch:
+        """Return the frames from `first` to `last` as a batch of their own."""
+        frames = self.frames[first.position : last.end_position]
+        return replace(
+            self,
+            base_offset=first.base_offset,
+            record_count=last.next_offset - first.base_offset,
+            data_crc32c=crc32c(frames),
+            frames=frames,
+        )
 
     def decoded(self, start_offset: int) -> Iterator[KafkaRecord]:
         """Yield the records from `start_offset` on, whoever wrote them.  Raises CorruptBatch."""

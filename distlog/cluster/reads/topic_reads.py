@@ -296,6 +296,7 @@ class TopicReads:
         consistency: Consistency = Consistency.LINEARIZABLE,
         uncommitted: bool = False,
         waits: bool = True,
+        one_record: bool = False,
     ) -> list[StoredBatch]:
         """Return whole batches, starting with the batch that holds `offset`.
 
@@ -307,6 +308,7 @@ class TopicReads:
                 not exist yet.
             uncommitted: Return aborted batches too.  Otherwise control batches replace them.
             waits: Wait for the object store.  Otherwise a read that needs it raises Downloading.
+            one_record: Only the record at `offset` is needed, so its batch may be cut to it.
 
         Raises OffsetOutOfRange, TopicNotFound, CorruptBatch, ObjectStoreFailed, and NoLeader if no
         leader can confirm the read.
@@ -318,7 +320,10 @@ class TopicReads:
                 await self._attachment.replica.reads.wait()
         while True:
             try:
-                if batches := await self._read(partition, offset, size_max, uncommitted):
+                batches = await self._read(
+                    partition, offset, size_max, uncommitted, one_record=one_record
+                )
+                if batches:
                     self.served.add(batches)
                     return batches
             except Downloading as downloading:
@@ -333,6 +338,7 @@ class TopicReads:
         size_max: int,
         uncommitted: bool,
         past_open: bool = False,
+        one_record: bool = False,
     ) -> list[StoredBatch]:
         """Try a read once, and return no batches if the read must be repeated.
 
@@ -352,7 +358,8 @@ class TopicReads:
             batches = self.remote.read(found, offset, size_max)
         else:
             plan = found.log_at(offset).plan_read(offset, size_max)
-            batches = await self._worker.submit(plan.run) if plan.blocking else plan.run()
+            run = plan.run_one if one_record else plan.run
+            batches = await self._worker.submit(run) if plan.blocking else run()
         if is_filtered:
             aborted = Aborted(ranges, batches[0].base_offset, batches[-1].next_offset)
             if not await self._spills.complete(found, aborted):

@@ -320,6 +320,16 @@ def records_if(
     return _records(unpacked, base_offset), len(data)
 
 
+def lazy_batch_from(stored: StoredRecords, offset: int) -> LazyBatch | None:
+    """Return the first Kafka batch of `stored` that has a record from `offset` on."""
+    for first, end, start, stop in kafka_batches(stored):
+        if end > offset:
+            lazy = LazyBatch(bytes(stored.frames[start:stop]), first)
+            if lazy.rows(range(offset, end)):
+                return lazy
+    return None
+
+
 class LazyBatch:
     """One Kafka batch that decodes each record only on demand.
 
@@ -330,7 +340,7 @@ class LazyBatch:
 
     def __init__(self, batch: bytes, base_offset: int) -> None:
         self._unpacked = _unpacked(batch)
-        self._base_offset = base_offset
+        self.base_offset = base_offset
         data, position, count = self._unpacked[:3]
         self.size = len(data)
         try:
@@ -339,7 +349,7 @@ class LazyBatch:
             raise BatchMalformed(SIZES_WRONG) from None
 
     def record(self, row: int) -> KafkaRecord:
-        return self._unpacked.records(self._starts[row], 1, self._base_offset, row)[0]
+        return self._unpacked.records(self._starts[row], 1, self.base_offset, row)[0]
 
     def rows(self, offsets: range) -> range:
         """Return the rows of the records with these offsets."""
@@ -361,7 +371,7 @@ class LazyBatch:
     def _row_at(self, offset: int) -> int:
         """Return the number of records before an offset."""
         rows = range(len(self._starts))
-        delta = offset - self._base_offset
+        delta = offset - self.base_offset
         gap_count = self._unpacked.offset_count - len(rows)
         # Without gaps the answer is `delta`.  Each missing record can lower it by one.
         low = max(0, min(delta - gap_count, len(rows)))

@@ -28,6 +28,7 @@ from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.single_reads import read_record
 from tests.support.stories import followers, log_of, records_of, wait_for_leader
 from tests.support.stories import simulated as simulated_plainly
 
@@ -309,9 +310,9 @@ async def test_sole_survivor_reports_loss_and_keeps_rest(
     for offset, record in enumerate(records):
         if offset in (4, 5):
             with pytest.raises(CorruptBatch):
-                topic.log.read_record(offset)
+                read_record(topic.log, offset)
         else:
-            assert topic.log.read_record(offset) == record
+            assert read_record(topic.log, offset) == record
     recovered.state_machine.close()
     recovered.journal.close()
     directory.close()

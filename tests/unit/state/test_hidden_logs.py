@@ -12,6 +12,7 @@ from distlog.records.block import Block
 from distlog.state.checkpoint import Role, decode_checkpoint, encode_checkpoint
 from distlog.state.commands import CreateTopic, DeleteTopic, RaiseLevel
 from distlog.storage.segment_files import SegmentLimits
+from tests.support.single_reads import read_record
 from tests.support.states import Replica, files, logs_on_disk, topic_id
 
 LOG_ID = 1 << 60
@@ -33,7 +34,7 @@ def test_checkpointed_log_survives_a_crash() -> None:
     replica = with_hidden_log()
     replica.checkpoint()
     log = replica.after_crash(Random(1)).partition("t").hidden[Role.CLEANING].log
-    assert [log.read_record(offset)[:1] for offset in range(7, 10)] == [b"a", b"b", b"c"]
+    assert [read_record(log, offset)[:1] for offset in range(7, 10)] == [b"a", b"b", b"c"]
 
 
 def test_trimmed_segments_go_with_the_checkpoint() -> None:

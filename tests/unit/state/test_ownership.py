@@ -22,6 +22,7 @@ from distlog.state.shards.records import Ownership, PutOwnership, encode_metadat
 from distlog.state.tables import OWNERSHIP
 from distlog.state.topics import Parked
 from tests.support.controller_states import append, controller_at, create, restarted
+from tests.support.single_reads import read_record
 from tests.support.states import Replica, logs_on_disk
 
 
@@ -149,7 +150,7 @@ def test_image_neither_creates_nor_deletes_a_moved_log():
     assert isinstance(append(source, partition_id, b"b"), WrongShard)
     stale = source.machine.topic_table.parked[partition_id]
     assert stale.cause is Parking.STALE
-    assert stale.partition.log.read_record(0) == b"a"
+    assert read_record(stale.partition.log, 0) == b"a"
     target = restarted(copy_of(controller, 2))
     assert isinstance(append(target, partition_id, b"b"), ShardUnavailable)
     # Not even the first owner starts a partition empty that has been elsewhere.

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from distlog.base.disk import Disk
-from distlog.errors import CorruptBatch, CorruptIndex, OffsetOutOfRange, StorageFull
+from distlog.errors import CorruptBatch, StorageFull
 from distlog.records.block import Block, crc32c, frame_positions
 from distlog.storage.batch_table import ROW_SIZE, BatchRow, BatchTable, decode_row
 from distlog.storage.index import Index, frame_offsets
@@ -14,6 +14,7 @@ from distlog.storage.mapped_file import RESERVE_SIZE_MIN, MappedFile
 from distlog.storage.segment import Segment, SegmentCache, SegmentFiles
 from distlog.storage.segment_files import SegmentLimits, remove_segment, segment_path
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.single_reads import read_record
 
 LIMITS = SegmentLimits()
 FRAME = (b"hello", b"world!!!")
@@ -112,30 +113,15 @@ def test_parity_b03_index_keeps_rows_and_bounds(
 ) -> None:
     disk, directory = place
     index, memory = new_index(place)
-    with pytest.raises(OffsetOutOfRange):
-        index.position(0)
+    assert index.row_count == 0
     index.reserve(2)
     for offset, position in ((0, 0), (1, 10)):
         index.append(frame_offsets(offset, 1), np.array([position], dtype=np.uint64))
-    assert [index.position(0), index.position(1)] == [0, 10]
-    with pytest.raises(OffsetOutOfRange) as caught:
-        index.position(2)
-    assert (caught.value.offset, caught.value.high_watermark) == (2, 2)
+    assert index.rows(0, index.row_count).tolist() == [[0, 0], [1, 10]]
     memory.close()
     file = disk.open(f"{directory}/index", writable=False)
     again = Index(MappedFile(file, 32), 0, 2)
-    assert [again.position(0), again.position(1)] == [0, 10]
-
-
-def test_index_row_with_wrong_offset_is_corrupt(place: tuple[Disk, str]) -> None:
-    index, memory = new_index(place, base_offset=16)
-    index.reserve(2)
-    index.append(frame_offsets(16, 2), np.array([0, 9], dtype=np.uint64))
-    memory.write(16, b"\x63")
-    assert index.position(16) == 0
-    with pytest.raises(CorruptIndex) as caught:
-        index.position(17)
-    assert (caught.value.offset, caught.value.found) == (17, 99)
+    assert again.rows(0, 2).tolist() == [[0, 0], [1, 10]]
 
 
 # --- Batch table ----------------------------------------------------------------------------------
@@ -236,11 +222,11 @@ def test_parity_b04_segment_has_base_and_two_limits(
         assert segment.has_room(one, by_store)
         append(segment, b"x" * 100)
         assert segment.next_offset == 17 + number
-        assert segment.read_record(16 + number) == b"x" * 100
+        assert read_record(segment, 16 + number) == b"x" * 100
     assert not segment.has_room(one, by_index)
     assert not segment.has_room(one, by_store)
     segment.seal().close()
-    assert segment.read_record(18) == b"x" * 100
+    assert read_record(segment, 18) == b"x" * 100
     segment.close()
     disk, directory = place
     remove_segment(disk, directory, 16)
@@ -252,7 +238,7 @@ def test_a_record_of_any_size_reads_back(place: tuple[Disk, str], size: int) -> 
     segment = new_segment(place)
     append(segment, b"before", bytes([7]) * size, b"after")
     append(segment, bytes([8]) * size)
-    assert [len(segment.read_record(offset)) for offset in range(4)] == [6, size, 5, size]
+    assert [len(read_record(segment, offset)) for offset in range(4)] == [6, size, 5, size]
     assert list(segment.read(1, 0)[0].records()) == [b"before", bytes([7]) * size, b"after"]
 
 
@@ -264,7 +250,7 @@ def test_empty_segment_takes_oversized_batch(
     large = Block.from_records([b"x" * 300] * 10)
     assert segment.has_room(large, limits)
     segment.append(large, 1, 1, 1)
-    assert segment.read_record(9) == b"x" * 300
+    assert read_record(segment, 9) == b"x" * 300
     assert not segment.has_room(Block.from_records([b""]), limits)
 
 
@@ -305,7 +291,7 @@ def test_damaged_index_row_falls_back_to_batch(
     for position in (16, 24, 25):
         before = index.read_at(position, 1)
         index.write_at(position, [b"\x77"])
-        assert [segment.read_record(offset) for offset in range(3)] == [
+        assert [read_record(segment, offset) for offset in range(3)] == [
             b"first",
             b"second",
             b"third",
@@ -324,7 +310,7 @@ def test_full_disk_refuses_append_cleanly() -> None:
         assert (segment.next_offset, segment.batch_count) == (1, 1)
     # Doubling no longer fits, but the needed size does.
     append(segment, b"z" * 5_540)
-    assert [len(segment.read_record(offset)) for offset in range(2)] == [60_000, 5_540]
+    assert [len(read_record(segment, offset)) for offset in range(2)] == [60_000, 5_540]
 
 
 @pytest.mark.parametrize("nth", range(1, 10))
@@ -373,7 +359,7 @@ def test_cache_closes_least_recently_used_files() -> None:
     was_open = []
     for number in (0, 1, 0, 2, 0, 1, 3):
         opened.clear()
-        assert segments[number].read_record(number) == b"%d" % number
+        assert read_record(segments[number], number) == b"%d" % number
         was_open.append(not opened)
         assert len(cache) <= 2
     assert was_open == [False, False, True, False, True, False, False]

@@ -21,6 +21,7 @@ from tests.support.busy_logs import make_busy
 from tests.support.damage import content
 from tests.support.kafka_batches import kafka_block
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.single_reads import read_record
 
 X = Block.from_records([b"x"])
 LARGEST = Block.from_records([bytes(BUFFERED_BATCH_SIZE_MAX - 8)])
@@ -81,7 +82,7 @@ def test_buffering_changes_no_read_and_no_file(written_max: int) -> None:
         size_max = random.choice((0, 300, 9_000))
         assert buffered.read(offset, size_max) == plain.read(offset, size_max)
         if random.random() < 0.1:
-            assert buffered.read_record(offset) == plain.read_record(offset)
+            assert read_record(buffered, offset) == read_record(plain, offset)
         if random.random() < 0.03:
             frozen = buffered.frozen_segments()[-1]
             assert frozen.read(plain.next_offset - 1, 0) == plain.read(plain.next_offset - 1, 0)
@@ -184,7 +185,7 @@ def test_refused_flush_loses_nothing(suffix: str) -> None:
     log.begin_sync()()
     busy.disk.sync_directory("/")
     log = Log.open_at(busy.disk.crash_keeping([]), log.path, SegmentLimits(), log.mark())
-    assert [log.read_record(offset) for offset in (1, 2)] == records
+    assert [read_record(log, offset) for offset in (1, 2)] == records
 
 
 def test_discarded_log_drops_its_buffer() -> None:

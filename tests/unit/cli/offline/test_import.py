@@ -15,6 +15,7 @@ from distlog.offline.stopped_node import survey_directory
 from distlog.storage.data_directory import DataDirectory
 from tests.support.directories import LEGACY, RECORDS, Capture, tree
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.single_reads import read_record
 
 
 def test_node_starts_from_imported_directory(tmp_path: Path, capsys: Capture) -> None:
@@ -37,7 +38,7 @@ def test_node_starts_from_imported_directory(tmp_path: Path, capsys: Capture) ->
     )
     topic = recovered.state_machine.topic_by_name("default")
     assert topic is not None
-    assert [topic.partitions[0].log.read_record(offset) for offset in range(8)] == RECORDS
+    assert [read_record(topic.partitions[0].log, offset) for offset in range(8)] == RECORDS
     assert (recovered.journal.last_index, recovered.state_machine.last_applied_index) == (2, 2)
     assert recovered.image is not None
     assert recovered.image.configuration.cluster_id == directory.cluster_id
