@@ -271,7 +271,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.kafka.mirror --write $(BENCH)
 	python -m benchmarks.client.frames $(BENCH)
 	python -m benchmarks.nodes.overhead $(BENCH)
-	python -m benchmarks.storage $(BENCH)
+	python -m benchmarks.storage --write $(BENCH)
 	python -m benchmarks.storage.history $(BENCH)
 	python -m benchmarks.storage.many_partitions $(BENCH)
 	python -m benchmarks.storage.journal_disk $(BENCH)

@@ -31,7 +31,7 @@
 Invariants
 - The same entries give the same state, and the same files, on every node.  Applying an entry reads
   no clock, no random number and no local setting.
-- Logs hold committed records only, so a log is never rolled back.
+- Logs hold committed records only, so a change of leader never shortens a log.
 
 Any change to the effect of an entry requires a new cluster level (levels.py).
 """
