@@ -77,17 +77,17 @@ def download(
 
 
 def copy_object(
-    store: ObjectStore, key: str, listing: SegmentListing, history: ObjectStore, new_key: str
+    store: ObjectStore, key: str, listing: SegmentListing, new_store: ObjectStore, new_key: str
 ) -> None:
     """Give the new cluster its own copy of an archived segment, unless it has one.
 
     An error that reports damage refers to the backup's object, not to the copy.
     """
-    if is_intact(check_object, history, new_key, listing):
+    if is_intact(check_object, new_store, new_key, listing):
         return
     try:
         put_checked(
-            history, new_key, listing, Chunks(lambda: read_chunks(store, key, sum(listing.sizes)))
+            new_store, new_key, listing, Chunks(lambda: read_chunks(store, key, sum(listing.sizes)))
         )
     except CopyDamaged:
         check_object(store, key, listing)
@@ -98,14 +98,14 @@ class CopyDamaged(ObjectStoreFailed):
     """The new cluster's store does not return the bytes that were written to it."""
 
 
-def put_checked(history: ObjectStore, key: str, listing: SegmentListing, chunks: Chunks) -> None:
+def put_checked(new_store: ObjectStore, key: str, listing: SegmentListing, chunks: Chunks) -> None:
     """Write a segment to the new cluster's store, and read it back."""
-    history.put(key, chunks)
+    new_store.put(key, chunks)
     try:
-        check_object(history, key, listing)
+        check_object(new_store, key, listing)
     except ObjectStoreFailed as error:
         if not is_damage(error):
             raise
-        history.delete(key)
+        new_store.delete(key)
         problem = f"{error.problem}. Check this store, and run the restore again"
         raise CopyDamaged(error.url, UNAVAILABLE, problem) from None

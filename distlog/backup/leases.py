@@ -61,7 +61,7 @@ class Lease:
     ) -> None:
         """Prepare a lease.  `now` returns the seconds since the Unix epoch."""
         self._store = repository.store
-        self._patience = repository.patience
+        self._retry_policy = repository.retry_policy
         self._kind = kind
         self._now = now
         self._prefix = f"{LEASES}{cluster_id}-"
@@ -167,7 +167,7 @@ class Lease:
 
         with (
             contextlib.suppress(ObjectStoreFailed, TimeoutError),
-            self._patience.while_waiting(give_up),
+            self._retry_policy.while_waiting(give_up),
         ):
             try:
                 self._store.delete(self._key)

@@ -16,7 +16,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.backup.manifest import STATE_SIZE_MAX
-from distlog.base.object_store.interface import UNAVAILABLE, Patience
+from distlog.base.object_store.interface import UNAVAILABLE, RetryPolicy
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.transport.attempts import is_unknown_call, read_error
 from distlog.client.transport.member_name import MemberName
@@ -148,52 +148,60 @@ class NodeStream:
     async def _ask(self, request: log_pb2.BackupRequest) -> None:
         self._response = await self._call.ask(request, RESPONSE_TIMEOUT_S)
 
-    def checkpoint(self, patience: Patience) -> bytes:
+    def checkpoint(self, retry_policy: RetryPolicy) -> bytes:
         """Return the state at the instant.  Raises NodeFailed."""
         size = self.ask(log_pb2.BACKUP_STEP_DESCRIBE).checkpoint_size
         if size > STATE_SIZE_MAX:
             problem = f"its state has more than {STATE_SIZE_MAX} bytes"
             raise NodeFailed(AnswerInvalid(self.title, problem), self.shard)
-        return b"".join(self.chunks(log_pb2.BACKUP_STEP_CHECKPOINT, size, patience))
+        return b"".join(self.chunks(log_pb2.BACKUP_STEP_CHECKPOINT, size, retry_policy))
 
-    def chunks(self, step: Any, size: int, patience: Patience, segment: int = 0) -> Iterator[bytes]:
+    def chunks(
+        self, step: Any, size: int, retry_policy: RetryPolicy, segment: int = 0
+    ) -> Iterator[bytes]:
         """Yield the `size` bytes of the checkpoint, of the list, or of a segment.
 
         Raises SegmentDeleted and SegmentDamaged, too.
         """
         position = 0
         while position < size:
-            data = self._read(step, segment, position, patience)
+            data = self._read(step, segment, position, retry_policy)
             position += len(data)
             if not data or position > size:
                 problem = f"it sent {position} bytes instead of {size}"
                 raise NodeFailed(AnswerInvalid(self.title, problem), self.shard)
             yield data
 
-    def remains(self, segment: int, patience: Patience, position: int, size: int) -> bytes:
+    def remains(self, segment: int, retry_policy: RetryPolicy, position: int, size: int) -> bytes:
         """Return `size` unchecked bytes of a damaged segment, with zeros for missing bytes."""
         data = bytearray()
         while len(data) < size:
             step = log_pb2.BACKUP_STEP_READ
-            more = self._read(step, segment, position + len(data), patience, as_is=True)
+            more = self._read(step, segment, position + len(data), retry_policy, as_is=True)
             if not more:
                 break
             data += more
         return bytes(data[:size]).ljust(size, b"\0")
 
     def _read(
-        self, step: Any, segment: int, position: int, patience: Patience, *, as_is: bool = False
+        self,
+        step: Any,
+        segment: int,
+        position: int,
+        retry_policy: RetryPolicy,
+        *,
+        as_is: bool = False,
     ) -> bytes:
         """Repeat a request while the nodes' object store fails."""
-        pauses_s = patience.pauses_s(time.monotonic)
+        pauses_s = retry_policy.pauses_s(time.monotonic)
         while (response := self.ask(step, segment, position, as_is=as_is)).store_problem:
             error = ObjectStoreFailed(f"of {self.title}", UNAVAILABLE, response.store_problem)
             pause_s = next(pauses_s, 0.0)
             if not pause_s:
                 raise NodeFailed(error, self.shard)
-            patience.retrying(error)
+            retry_policy.retrying(error)
             time.sleep(pause_s)
-            patience.waiting()
+            retry_policy.waiting()
         if response.is_deleted:
             raise SegmentDeleted
         if response.damage:

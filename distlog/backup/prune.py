@@ -79,7 +79,7 @@ def prune(
                 renew: Callable[[], None] = _nothing
                 if takes_lease and not is_dry_run:
                     renew = stack.enter_context(lease.held()).renew
-                    stack.enter_context(repository.patience.while_waiting(renew))
+                    stack.enter_context(repository.retry_policy.while_waiting(renew))
                 elif not is_dry_run:
                     lease.give_way()
                 delete = _nothing if is_dry_run else repository.store.delete

@@ -31,7 +31,7 @@ from distlog.base.object_store.endpoints import CHECK_ENDPOINT
 from distlog.base.object_store.interface import (
     MISSING,
     ObjectStore,
-    Patience,
+    RetryPolicy,
     damaged_object,
     is_damage,
     missing_object,
@@ -99,10 +99,10 @@ class Repository:
     Every method raises ObjectStoreFailed.  `is_damage` distinguishes a bad object from a bad store.
     """
 
-    def __init__(self, store: ObjectStore, patience: Patience | None = None) -> None:
-        """Wrap a store.  Pass the same `patience` that the store was opened with."""
+    def __init__(self, store: ObjectStore, retry_policy: RetryPolicy | None = None) -> None:
+        """Wrap a store.  Pass the same `retry_policy` that the store was opened with."""
         self.store = store
-        self.patience = patience or Patience()
+        self.retry_policy = retry_policy or RetryPolicy()
 
     def damaged(self, key: str, problem: str) -> ObjectStoreFailed:
         return damaged_object(self.store.url, key, problem)
@@ -260,7 +260,7 @@ class Repository:
         sizes = {}
         for key, size in self.store.list(objects_prefix(cluster_id)):
             # A large directory on a network mount takes minutes.
-            self.patience.waiting()
+            self.retry_policy.waiting()
             sizes[key] = size
         return sizes
 

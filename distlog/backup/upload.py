@@ -51,7 +51,7 @@ from distlog.base.object_store.interface import (
     DAMAGED,
     UNAVAILABLE,
     Chunks,
-    Patience,
+    RetryPolicy,
     is_damage,
     is_intact,
     read_chunks,
@@ -92,7 +92,7 @@ class _Pulled:
     segments: Sequence[LogSegment]
 
     @classmethod
-    def of(cls, stream: NodeStream, patience: Patience) -> _Pulled:
+    def of(cls, stream: NodeStream, retry_policy: RetryPolicy) -> _Pulled:
         """Read the checkpoint and the list of segments.  Raises NodeFailed."""
         head = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
         list_size = head.segment_count * LOG_SEGMENT.size
@@ -102,8 +102,8 @@ class _Pulled:
                 f"its cluster id is invalid, or its state has more than {STATE_SIZE_MAX} bytes"
             )
             raise NodeFailed(AnswerInvalid(stream.title, problem), stream.shard)
-        checkpoint = stream.checkpoint(patience)
-        listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size, patience))
+        checkpoint = stream.checkpoint(retry_policy)
+        listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size, retry_policy))
         image = decode_checkpoint(checkpoint, stream.title)
         return cls(stream, head, checkpoint, image, decode_segments(listed))
 
@@ -203,7 +203,7 @@ class Upload:
             repaired: The shards in which a damaged segment does not fail the backup, which may then
                 be incomplete.
         """
-        patience = self.repository.patience
+        retry_policy = self.repository.retry_policy
 
         def keep_streams() -> None:
             for stream in streams:
@@ -211,7 +211,7 @@ class Upload:
 
         shards = []
         for stream in streams:
-            shards.append(_Pulled.of(stream, patience))
+            shards.append(_Pulled.of(stream, retry_policy))
             keep_streams()
         head = shards[0].head
         # The caller may have had the address of a shard that was removed.
@@ -225,7 +225,11 @@ class Upload:
             keep_streams()
             lease.renew()
 
-        with patience.while_waiting(keep_streams), lease.held(), patience.while_waiting(stay_alive):
+        with (
+            retry_policy.while_waiting(keep_streams),
+            lease.held(),
+            retry_policy.while_waiting(stay_alive),
+        ):
             sizes = self.repository.sizes(cluster_id)
             found = self.repository.manifests(cluster_id).values()
             earlier = [each for each in found if isinstance(each, Manifest)]
@@ -295,7 +299,7 @@ class Upload:
         Returns the shard's segments, and the digests of those that are remains of damaged ones.
         """
         store = self.repository.store
-        patience = self.repository.patience
+        retry_policy = self.repository.retry_policy
         stream = shard.stream
         segments = shard.segments
         cluster_id = destination.cluster_id
@@ -326,7 +330,7 @@ class Upload:
 
         def chunks(number: int) -> Iterator[bytes]:
             step = log_pb2.BACKUP_STEP_READ
-            for chunk in stream.chunks(step, segments[number].size, patience, number):
+            for chunk in stream.chunks(step, segments[number].size, retry_policy, number):
                 stay_alive()
                 meter.advance(len(chunk))
                 yield chunk
@@ -350,7 +354,7 @@ class Upload:
                 damages.append(str(damage))
                 if repair is not None:
                     del final[segment.log_id, segment.listing.base_offset]
-                    for each in repair.save(segment, partial(stream.remains, number, patience)):
+                    for each in repair.save(segment, partial(stream.remains, number, retry_policy)):
                         final[each.log_id, each.listing.base_offset] = each
             stream.skip([number])
         if is_overtaken:
@@ -418,7 +422,7 @@ class Upload:
     def _stored_crc32(self, key: str, size: int) -> int:
         crc32 = 0
         for chunk in read_chunks(self.repository.store, key, size):
-            self.repository.patience.waiting()
+            self.repository.retry_policy.waiting()
             crc32 = zlib.crc32(chunk, crc32)
         return crc32
 

@@ -44,7 +44,7 @@ READ_SIZE = 1 << 16
 STEP_S = 1.0
 # The bridge answers when its client gives up.  This much more time is for its start, and for
 # requests of several steps.
-PATIENCE_S = 120.0
+TIMEOUT_MARGIN_S = 120.0
 # Begins the text of each error after which another attempt may succeed.
 OUTAGE_PREFIX = "distlog: "
 
@@ -57,7 +57,7 @@ class Link:
 
     def __init__(self, settings: ClientSettings) -> None:
         self._pid = os.getpid()
-        self._wait_max_s = settings.timeout_s + PATIENCE_S
+        self._wait_max_s = settings.timeout_s + TIMEOUT_MARGIN_S
         self._numbers = itertools.count(protocol.NO_REPLY + 1)
         # The replies that have arrived, by the number of each call that still waits.
         self._replies: dict[int, list[protocol.Reply]] = {}

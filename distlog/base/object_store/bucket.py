@@ -28,7 +28,7 @@ from distlog.base.object_store.interface import (
     MISSING,
     UNAVAILABLE,
     ObjectInfo,
-    Patience,
+    RetryPolicy,
     checked_key,
     short_object,
 )
@@ -66,7 +66,7 @@ class BucketStore:
         bucket: Bucket,
         access: Access,
         *,
-        patience: Patience,
+        retry_policy: RetryPolicy,
         authorities: bytes = b"",
         stall_s: float = STALL_S,
     ) -> None:
@@ -80,13 +80,13 @@ class BucketStore:
         self._provider = provider
         self._bucket = bucket
         self._access = access
-        self._patience = patience
+        self._retry_policy = retry_policy
         self._authorities = authorities
         self._stall_s = stall_s
         # A request of a large upload may last this multiple of `stall_s`.
         self._slowness = SLOWNESS_MIN
         self._sends_checksums = provider.has_checksums
-        # After one call has used up its patience, further calls are not repeated until one
+        # After one call has used up its retries, further calls are not repeated until one
         # succeeds.
         self._has_given_up = False
         self._clients: dict[tuple[int, bool], Client] = {}
@@ -172,7 +172,7 @@ class BucketStore:
                 "the upload is slow or stalls: each part now gets "
                 f"{self._slowness * self._stall_s:g} s"
             )
-            self._patience.retrying(ObjectStoreFailed(self.url, UNAVAILABLE, problem))
+            self._retry_policy.retrying(ObjectStoreFailed(self.url, UNAVAILABLE, problem))
             self._upload(key, chunks, sends_checksums, may_repeat)
         else:
             if len(first) >= PART_SIZE and time.monotonic() - began_at < self._stall_s:
@@ -243,11 +243,11 @@ class BucketStore:
         *,
         may_repeat: bool = True,
     ) -> Result:
-        """Repeat an attempt while its failure may be temporary, until the patience ends.
+        """Repeat an attempt while its failure may be temporary, as the retry policy allows.
 
         Raises ObjectStoreFailed.
         """
-        pauses_s = self._patience.pauses_s(time.monotonic)
+        pauses_s = self._retry_policy.pauses_s(time.monotonic)
         while True:
             try:
                 result = attempt()
@@ -263,9 +263,9 @@ class BucketStore:
             if not pause_s:
                 self._has_given_up = True
                 raise error
-            self._patience.retrying(error)
+            self._retry_policy.retrying(error)
             time.sleep(pause_s * SystemRandom().uniform(0.5, 1.0))
-            self._patience.waiting()
+            self._retry_policy.waiting()
 
     def _call(
         self, call: Callable[[Iterator[bytes]], Result], parts: Iterator[bytes] | None = None
@@ -310,7 +310,7 @@ class BucketStore:
         while True:
             with contextlib.suppress(queue.Empty):
                 return events.get(timeout=WAIT_STEP_S)
-            self._patience.waiting()
+            self._retry_policy.waiting()
 
 
 def _parts_of(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -37,7 +37,7 @@ class ObjectInfo(NamedTuple):
 
 
 @dataclass(slots=True)
-class Patience:
+class RetryPolicy:
     """How a caller waits for a server.
 
     A node does not repeat calls: its readers have deadlines, and its archiver tries again in its

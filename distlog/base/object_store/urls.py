@@ -18,7 +18,7 @@ from distlog.base.object_store.bucket import BucketStore
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.endpoints import ENDPOINT, ENDPOINT_FORM, is_endpoint
 from distlog.base.object_store.google import GOOGLE
-from distlog.base.object_store.interface import KEY, ObjectStore, Patience
+from distlog.base.object_store.interface import KEY, ObjectStore, RetryPolicy
 from distlog.base.object_store.provider import Access, Bucket, Environment
 from distlog.base.object_store.s3 import REGION, S3
 from distlog.errors import ConfigurationInvalid, DiskFailed, InvalidRequest
@@ -54,7 +54,7 @@ def open_store(
     disk: Disk,
     environ: Mapping[str, str],
     *,
-    patience: Patience | None = None,
+    retry_policy: RetryPolicy | None = None,
     has_backups: bool = False,
     warn: Callable[[str], None] = lambda _text: None,
 ) -> ObjectStore:
@@ -83,7 +83,7 @@ def open_store(
         provider,
         location,
         access,
-        patience=patience or Patience(),
+        retry_policy=retry_policy or RetryPolicy(),
         authorities=_authorities(disk, environ, provider.authorities_variable),
     )
 

@@ -35,7 +35,7 @@ from distlog.cli.common.stores import (
     OwnersDisk,
     create_directory,
     open_for_command,
-    patience_of_commands,
+    retry_policy_of_commands,
 )
 from distlog.cli.common.terminal import ProgressBar, print_error, print_remark, table
 from distlog.cli.common.units import kept_age_ms
@@ -163,14 +163,14 @@ def run(namespace: argparse.Namespace) -> int:
 
 def open_repository(url: str, *, adds_backup: bool = False) -> Repository:
     """Open the backups at a URL.  This sends no request yet."""
-    patience = patience_of_commands()
+    retry_policy = retry_policy_of_commands()
     # A new backup belongs to the user who takes it.  The other commands write only leases, which go
     # to the store's owner.
     disk = RealDisk() if adds_backup else OwnersDisk()
     store = open_store(
-        url, disk, os.environ, patience=patience, has_backups=True, warn=print_remark
+        url, disk, os.environ, retry_policy=retry_policy, has_backups=True, warn=print_remark
     )
-    return Repository(store, patience)
+    return Repository(store, retry_policy)
 
 
 def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: str) -> None:
@@ -338,7 +338,7 @@ def _upload(
         return [NodeStream(runner, call) for call in runner.run(instant.open(chosen))]
 
     names = {shard: routing.read_order("") for shard, routing in routings.items()}
-    manifest = upload.from_any(names, connect, timeout_s, upload.repository.patience.retrying)
+    manifest = upload.from_any(names, connect, timeout_s, upload.repository.retry_policy.retrying)
     return manifest, instant.pause_s
 
 
@@ -452,7 +452,7 @@ def put_history_back(namespace: argparse.Namespace) -> int:
             call = NodeCall(routing, name, shard)
             try:
                 with contextlib.closing(NodeStream(runner, call)) as stream:
-                    return decode_checkpoint(stream.checkpoint(repository.patience), call.title)
+                    return decode_checkpoint(stream.checkpoint(repository.retry_policy), call.title)
             except NodeFailed as failure:
                 error = failure.error
         raise error

@@ -6,7 +6,7 @@ import contextlib
 import os
 
 from distlog.base.disk import RealDisk, RealFile
-from distlog.base.object_store.interface import ObjectStore, Patience
+from distlog.base.object_store.interface import ObjectStore, RetryPolicy
 from distlog.base.object_store.urls import URL_FORMS, open_store, parse_url
 from distlog.cli.common.terminal import print_remark
 from distlog.errors import DistlogError
@@ -45,7 +45,7 @@ def _give_to_owner(path: str, descriptor: int) -> None:
             os.fchown(descriptor, parent.st_uid, parent.st_gid)
 
 
-def patience_of_commands() -> Patience:
+def retry_policy_of_commands() -> RetryPolicy:
     """Return the retry policy of commands.  The policy prints each new reason for a retry."""
     printed: set[str] = set()
 
@@ -54,12 +54,14 @@ def patience_of_commands() -> Patience:
             printed.add(str(error))
             print_remark(f"trying again: {error}")
 
-    return Patience(RETRY_S, retrying)
+    return RetryPolicy(RETRY_S, retrying)
 
 
 def open_for_command(url: str, disk: RealDisk) -> ObjectStore:
     """Open a store that prints its retries and warnings."""
-    return open_store(url, disk, os.environ, patience=patience_of_commands(), warn=print_remark)
+    return open_store(
+        url, disk, os.environ, retry_policy=retry_policy_of_commands(), warn=print_remark
+    )
 
 
 def create_directory(url: str, verb: str = "back up") -> None:

@@ -590,7 +590,7 @@ class Routing:
         if self._is_identified or len(self._given) == 1:
             return
         address = self._given[0]
-        response = await self._get_servers_patiently(address)
+        response = await self._get_servers_even_if_busy(address)
         if self._is_identified:
             # A concurrent call has identified the cluster meanwhile.
             return
@@ -602,7 +602,7 @@ class Routing:
         self._leader_name = self.leader_in([servers])
         self._is_identified = True
 
-    async def _get_servers_patiently(self, address: str) -> log_pb2.GetServersResponse:
+    async def _get_servers_even_if_busy(self, address: str) -> log_pb2.GetServersResponse:
         """Ask a node, with a longer timeout if it is connected but busy.
 
         Returns an empty response if the node is unreachable.

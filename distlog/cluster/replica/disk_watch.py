@@ -33,7 +33,7 @@ DATA_SLOW_S = 3.0
 LAG_FACTOR = 4
 # The leader hands over after it has waited this long for a disk that is behind.  Disks that stall
 # together do not resume at the same instant.
-PATIENCE_S = 2.0
+HANDOVER_TIMEOUT_S = 2.0
 # Each slow job multiplies the remembered duration of earlier jobs by this factor.
 # A quick job clears that duration.
 DECAY = 0.8
@@ -177,7 +177,7 @@ class DiskWatch:
             return
         if is_data_slow or self._journal.running_s:
             self._behind_s += self._interval_s
-        if self._behind_s >= PATIENCE_S:
+        if self._behind_s >= HANDOVER_TIMEOUT_S:
             self._behind_s = 0.0
             logger.warning(
                 "the leader's disk is far slower than those of a majority, so it gives up the "

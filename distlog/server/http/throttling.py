@@ -44,7 +44,7 @@ async def begin_call(gateway: Gateway, call: Call) -> None:
         meter.worked(HTTP_REQUEST_S)
 
 
-def be_patient(call: Call) -> None:
+def allow_quota_waits(call: Call) -> None:
     """Let the further steps of a change wait for quotas.  A refusal would leave it half done."""
     call.caller = replace(call.caller, quota_wait_s=QUOTA_WAIT_MAX_S)
 

@@ -118,7 +118,7 @@ BUSY = re.compile(r"error_code': 51\b")
 ATTEMPT_COUNT_MAX = 10_000
 
 
-async def patiently(c: Conversation, api: str, version: int, /, **values: Any) -> Values:
+async def with_retries(c: Conversation, api: str, version: int, /, **values: Any) -> Values:
     """As `call`, but repeat the request while the broker is busy, as clients do."""
     for _ in range(ATTEMPT_COUNT_MAX):
         answer = await c.call(api, version, **values)
@@ -129,7 +129,7 @@ async def patiently(c: Conversation, api: str, version: int, /, **values: Any) -
 
 async def with_producer(c: Conversation) -> Values:
     """Begin a new epoch of the transactional id $x; return the fields that name its producer."""
-    opened = await patiently(
+    opened = await with_retries(
         c, "InitProducerId", 1, transactional_id="$x", transaction_timeout_ms=60_000
     )
     return {"transactional_id": "$x", **instance(opened)}

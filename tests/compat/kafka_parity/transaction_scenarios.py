@@ -13,12 +13,12 @@ from tests.compat.kafka_parity.scenarios import (
     fetching,
     instance,
     listing,
-    patiently,
     producing,
     reading_offsets,
     scenario,
     with_member,
     with_producer,
+    with_retries,
     with_topic,
 )
 from tests.compat.kafka_parity.wire import Values
@@ -44,7 +44,7 @@ async def write(
     stamp = producer["producer_id"], producer["producer_epoch"], sequence
     batch = kafka_batch([value], producer=stamp, is_transactional=True)
     values = producing({"$t": [1]}, batch) | {"transactional_id": producer["transactional_id"]}
-    answer = await patiently(c, "Produce", version, **values)
+    answer = await with_retries(c, "Produce", version, **values)
     return answer["responses"][0]["partition_responses"][0]
 
 
@@ -100,14 +100,14 @@ async def txn_offset_commit(c: Conversation) -> None:
     await compare_offsets("staged", require_stable=False)
     await compare_offsets("unstable", require_stable=True)
     await c.call("EndTxn", 1, **producer, committed=True)
-    await patiently(c, "EndTxn", 1, **producer, committed=True)
+    await with_retries(c, "EndTxn", 1, **producer, committed=True)
     await compare_offsets("committed", require_stable=True)
 
 
 @scenario("EndTxn")
 async def end_txn(c: Conversation) -> None:
     async def ask(case: str, producer: Values, *, committed: bool) -> None:
-        c.compare(case, await patiently(c, c.api, c.version, **producer, committed=committed))
+        c.compare(case, await with_retries(c, c.api, c.version, **producer, committed=committed))
 
     async def compare_ends(case: str) -> None:
         for level in (0, 1):
@@ -140,7 +140,7 @@ async def end_txn(c: Conversation) -> None:
 
 async def end_epoch(c: Conversation, case: str, producer: Values, *, committed: bool) -> Values:
     """Compare an EndTxn of transaction.version=2; return the producer in its next epoch."""
-    answer = c.compare(case, await patiently(c, "EndTxn", 5, **producer, committed=committed))
+    answer = c.compare(case, await with_retries(c, "EndTxn", 5, **producer, committed=committed))
     return producer if answer["error_code"] else producer | instance(answer)
 
 
@@ -161,13 +161,13 @@ async def end_epochs(c: Conversation, producer: Values) -> None:
         await end_epoch(c, f"commit of nothing after {committed}", producer, committed=True)
         c.compare(f"{committed}: late write", await write(c, old, 1, b"b", 12))
     opening = {"transaction_timeout_ms": 60_000, **old}
-    c.compare("previous epoch opens", await patiently(c, "InitProducerId", 4, **opening))
+    c.compare("previous epoch opens", await with_retries(c, "InitProducerId", 4, **opening))
 
 
 async def with_timeout(c: Conversation, name: str) -> Values:
     """Let a transaction time out; return the fields that name its producer."""
     opening = {"transactional_id": name, "transaction_timeout_ms": 500}
-    opened = await patiently(c, "InitProducerId", 4, **opening)
+    opened = await with_retries(c, "InitProducerId", 4, **opening)
     producer = {"transactional_id": name, **instance(opened)}
     await write(c, producer, 0, b"a", 12)
 
@@ -186,13 +186,13 @@ async def transaction_timeout(c: Conversation) -> None:
     producer = await with_timeout(c, "$x")
     c.compare("write", await write(c, producer, 1, b"b", 12))
     c.compare("offsets", await c.call("TxnOffsetCommit", 5, **producer, **committing({"$t": [0]})))
-    c.compare("old abort", await patiently(c, "EndTxn", 4, **producer, committed=False))
+    c.compare("old abort", await with_retries(c, "EndTxn", 4, **producer, committed=False))
     await end_epoch(c, "late commit", producer, committed=True)
     producer = await end_epoch(c, "abort", producer, committed=False)
     c.compare("next write", (await write(c, producer, 0, b"c", 12)) | {"base_offset": 0})
     await end_epoch(c, "next commit", producer, committed=True)
     opening = await with_timeout(c, "$y") | {"transaction_timeout_ms": 500}
-    c.compare("opening", await patiently(c, "InitProducerId", 4, **opening))
+    c.compare("opening", await with_retries(c, "InitProducerId", 4, **opening))
 
 
 async def with_open_transaction(c: Conversation) -> Values:
@@ -207,7 +207,7 @@ async def with_open_transaction(c: Conversation) -> Values:
 async def ended(c: Conversation, producer: Values, *, committed: bool) -> None:
     """End a transaction.  The second request waits until Kafka has finished."""
     for _ in range(2):
-        await patiently(c, "EndTxn", 1, **producer, committed=committed)
+        await with_retries(c, "EndTxn", 1, **producer, committed=committed)
 
 
 @scenario("ListTransactions")

@@ -21,7 +21,7 @@ from enum import Enum, auto
 
 INPUTS = [b"%d" % number for number in range(10)]
 FAILING = b"5"
-# The producers' patience with the outage.
+# The producers' timeout in the outage.
 DELIVERY_TIMEOUT_S = 4
 WAIT_MAX_S = 90
 

@@ -11,7 +11,7 @@ import pytest
 from distlog.base.disk import RealDisk
 from distlog.base.object_store.azure import KEY_VARIABLE, TOKEN_VARIABLE
 from distlog.base.object_store.bucket import PART_SIZE, PARTS_IN_FLIGHT
-from distlog.base.object_store.interface import Chunks, Patience
+from distlog.base.object_store.interface import Chunks, RetryPolicy
 from distlog.base.object_store.urls import open_store
 from distlog.cli.backup.command import open_repository
 from tests.support.stores import ACCOUNT_KEY, BUCKET, ENDPOINTS, bucket_url, sas_token, store_at
@@ -94,8 +94,10 @@ def test_archived_blob_is_not_missing(store_url):
 def test_upload_that_lost_its_blocks_is_repeated(store_url):
     retried = []
     part_count = PARTS_IN_FLIGHT + 2
-    patience = Patience(60, retried.append)
-    store = open_store(store_url, RealDisk(), {KEY_VARIABLE: ACCOUNT_KEY}, patience=patience)
+    retry_policy = RetryPolicy(60, retried.append)
+    store = open_store(
+        store_url, RealDisk(), {KEY_VARIABLE: ACCOUNT_KEY}, retry_policy=retry_policy
+    )
 
     def chunks():
         yield from [bytes(PART_SIZE)] * part_count

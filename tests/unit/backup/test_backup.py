@@ -270,7 +270,7 @@ def test_lease_is_renewed_while_the_store_waits(original: Repository) -> None:
         if operation == "put" and key == segment_keys(original)[0]:
             for _ in range(4):
                 now[0] += HELD_S
-                upload.repository.patience.waiting()
+                upload.repository.retry_policy.waiting()
             assert prune(
                 Repository(store.inner), 0, cluster_id=cluster_id, now=lambda: now[0]
             ).postponed
@@ -295,7 +295,9 @@ def test_backup_waits_for_the_store_of_the_node(
     stream.ask = busy
     with pytest.raises(NodeFailed):
         take(FaultyStore(), stream)
-    Upload(Repository(FaultyStore(), interface.Patience(60, retried.append)), ignore).take(stream)
+    Upload(Repository(FaultyStore(), interface.RetryPolicy(60, retried.append)), ignore).take(
+        stream
+    )
     assert "503 SlowDown" in str(retried[-1])
 
 
@@ -321,7 +323,7 @@ def test_interrupted_command_does_not_wait_to_end_its_lease(
 
     def hang(operation: str, _key: str) -> None:
         while operation == "delete":
-            repository.patience.waiting()
+            repository.retry_policy.waiting()
 
     store.hook = hang
     with pytest.raises(KeyboardInterrupt), Lease(repository, "a" * 16, BACKUP, time.time).held():

@@ -11,7 +11,7 @@ import pytest
 from distlog.base.disk import RealDisk
 from distlog.base.object_store import bucket, interface
 from distlog.base.object_store.bucket import PART_SIZE, SMALL_SIZE, BucketStore
-from distlog.base.object_store.interface import Chunks, Deletions, Patience, read_chunks
+from distlog.base.object_store.interface import Chunks, Deletions, RetryPolicy, read_chunks
 from distlog.base.object_store.s3 import S3
 from distlog.base.object_store.urls import access_to, open_store, parse_url
 from distlog.cli.backup.command import open_repository
@@ -31,10 +31,10 @@ def without_pauses(monkeypatch):
     monkeypatch.setattr(interface, "PAUSE_MIN_S", 0.001)
 
 
-def store_with(url, patience=None, **options):
+def store_with(url, retry_policy=None, **options):
     location = parse_url(url)
     access = access_to(location, RealDisk(), KEYS)
-    return BucketStore(S3, location, access, patience=patience or Patience(), **options)
+    return BucketStore(S3, location, access, retry_policy=retry_policy or RetryPolicy(), **options)
 
 
 def test_chunks_may_come_from_the_same_library():
@@ -98,7 +98,7 @@ def test_failed_chunks_leave_no_upload():
 )
 def test_final_errors_name_code_and_remedy(status, code, cause, remedy):
     with S3Double(lambda _: refusal(status, code)) as server:
-        store = store_with(server.url, Patience(60, retrying=pytest.fail))
+        store = store_with(server.url, RetryPolicy(60, retrying=pytest.fail))
         for action, call in {
             "GetObject": lambda: store.get("key", 0, 1),
             "PutObject": lambda: store.put("key", [b"x"]),
@@ -129,7 +129,7 @@ def test_commands_wait_for_a_busy_server_and_nodes_do_not():
     with S3Double(
         lambda request: refusals.pop() if refusals and request.command != "POST" else None
     ) as server:
-        store = store_with(server.url, Patience(60, retried.append))
+        store = store_with(server.url, RetryPolicy(60, retried.append))
         for call in (
             lambda: store.put("key", Chunks(lambda: iter([LARGE]))),
             lambda: store.get("key", 0, 1),
@@ -155,7 +155,7 @@ def test_upload_is_repeated_after_a_lost_completion(monkeypatch):
         return None
 
     with S3Double(lose_answer) as server:
-        store_with(server.url, Patience(60, retried.append)).put("key", [LARGE])
+        store_with(server.url, RetryPolicy(60, retried.append)).put("key", [LARGE])
         assert server.objects == {"key": LARGE}
     assert "404 NoSuchUpload" in str(retried[0])
 
@@ -178,10 +178,10 @@ def test_closed_port_is_named():
             store_at(s3_url(f"http://127.0.0.1:{unused.getsockname()[1]}")).list("")
 
 
-def test_patience_ends_once_for_all_calls():
+def test_retries_end_once_for_all_calls():
     retried = []
     with S3Double(lambda _: refusal(500, "InternalError")) as server:
-        store = store_with(server.url, Patience(0.05, retried.append))
+        store = store_with(server.url, RetryPolicy(0.05, retried.append))
         with pytest.raises(ObjectStoreFailed, match="500 InternalError"):
             store.get("key", 0, 1)
         retried.clear()
@@ -196,7 +196,7 @@ def test_silent_server_times_out(size, monkeypatch):
     waits = []
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = s3_url(f"http://127.0.0.1:{server.getsockname()[1]}")
-        store = store_with(url, Patience(waiting=lambda: waits.append(1)), stall_s=0.1)
+        store = store_with(url, RetryPolicy(waiting=lambda: waits.append(1)), stall_s=0.1)
         for call in (lambda: store.get("key", 0, 1), lambda: store.put("key", [bytes(size)])):
             with pytest.raises(ObjectStoreFailed, match="timed out"):
                 call()
@@ -215,7 +215,7 @@ def test_slow_upload_gets_more_time():
             request.server.ended.wait(0 if len(puts) > 1 else 30)
 
     with S3Double(slow) as server:
-        store = store_with(server.url, Patience(retrying=notices.append), stall_s=1)
+        store = store_with(server.url, RetryPolicy(retrying=notices.append), stall_s=1)
         store.put("key", [LARGE[: SMALL_SIZE + 1]])
         assert len(puts) == 2
         assert "each part now gets 4 s" in str(notices[0])
@@ -247,7 +247,9 @@ def test_panic_is_an_error_of_the_store():
     config = access.config
     config["endpoint"] = config["aws_endpoint_url_s3"] = "http://127.0.0.1:90000"
     with pytest.raises(ObjectStoreFailed, match="PanicException"):
-        BucketStore(S3, location, access, patience=Patience(60, pytest.fail)).get("key", 0, 1)
+        BucketStore(S3, location, access, retry_policy=RetryPolicy(60, pytest.fail)).get(
+            "key", 0, 1
+        )
 
 
 def test_backups_have_their_own_keys_and_empty_variables_are_unset(monkeypatch):

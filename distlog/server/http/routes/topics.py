@@ -25,7 +25,7 @@ from distlog.server.http.gateway import LEADER_WAIT_S, Gateway
 from distlog.server.http.moving_partitions import following_moves
 from distlog.server.http.routing import Call, Route
 from distlog.server.http.schemas import int64
-from distlog.server.http.throttling import be_patient
+from distlog.server.http.throttling import allow_quota_waits
 from distlog.state.configs import PLACEMENT
 
 # Partitions that are emptied side by side.
@@ -150,7 +150,7 @@ class TopicRoutes:
             # The response has a count only if the leader has handled the partitions too.
             if configured.partition_count or not count:
                 return await self._describe_changed(call, topic)
-            be_patient(call)
+            allow_quota_waits(call)
         partial_failure = after_change("the settings were changed") if fields else nullcontext()
         with partial_failure:
             described = await self.describe_topic(call, topic)
@@ -228,7 +228,7 @@ class TopicRoutes:
 
         # Trim one partition first: if that is refused, nothing has changed.
         await trim(requests[:1])
-        be_patient(call)
+        allow_quota_waits(call)
         with after_change("some partitions were emptied"):
             for first in range(1, len(requests), TRIMS_AT_ONCE):
                 await trim(requests[first : first + TRIMS_AT_ONCE])
