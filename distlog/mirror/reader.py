@@ -155,7 +155,7 @@ class SourceReader:
             for number, packer in packers.items():
                 if is_watched and (ends := packer.first_and_last()):
                     self._witnesses.note(TopicPartition(topic, number), *ends)
-                if packer.has_news:
+                if packer.has_pending:
                     yield packer.pack(self._codec)
 
     def _consume(self, errors: TopicErrors) -> list[Any]:
@@ -220,7 +220,7 @@ class PartitionPacker:
         # Every record before this offset is at the target, packed, or in `_records`.
         self._next_offset = max(point.next_offset, point.source_start)
         # Whether a new record or the source's end has arrived since the last `pack`.
-        self.has_news = False
+        self.has_pending = False
 
     def add(self, message: Any) -> int:
         """Collect a record, and return its size.  Raises TopicStopped."""
@@ -240,7 +240,7 @@ class PartitionPacker:
         append_time = timestamp_ms if time_type == kafka.TIMESTAMP_LOG_APPEND_TIME else None
         self._records.append((append_time, offset, timestamp_ms, fields))
         self._next_offset = offset + 1
-        self.has_news = True
+        self.has_pending = True
         return len(fields)
 
     def _compare(self, found: Fingerprint) -> None:
@@ -262,7 +262,7 @@ class PartitionPacker:
         """Note that the source has no further record before this offset."""
         if offset >= self._next_offset:
             self._next_offset = offset
-            self.has_news = True
+            self.has_pending = True
 
     def pack(self, codec: int) -> ReadBatches:
         """Return the collected records, and control batches for the offsets after them."""
@@ -275,5 +275,5 @@ class PartitionPacker:
             batches += self._batches.add(offsets, times, fields, codec)
         batches += self._batches.fill_to(self._next_offset)
         self._records = []
-        self.has_news = False
+        self.has_pending = False
         return ReadBatches(self._partition, base_offset, batches)

@@ -248,7 +248,7 @@ def _note_strangers(
 def _check_checkpoint(
     disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory
 ) -> None:
-    problem = _misfit(directory)
+    problem = _mismatch(directory)
     if problem:
         path = f"{directory.path}/node.json"
         directory_survey.faults.append(Fault(path, 0, None, problem, Invariant.IDENTITY_FITS))
@@ -290,7 +290,7 @@ def _check_checkpoint(
             directory_survey.faults.append(Fault(path, 0, None, problem, Invariant.IDENTITY_FITS))
 
 
-def _misfit(directory: DataDirectory) -> str:
+def _mismatch(directory: DataDirectory) -> str:
     """Return what is inconsistent in node.json; "" if nothing is."""
     if directory.voters is None:
         return ""

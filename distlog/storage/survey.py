@@ -173,9 +173,9 @@ class _Survey:
             return
         if own == checkpointed:
             return
-        problem = misfit(own, checkpointed)
+        problem = mark_mismatch(own, checkpointed)
         if not problem and not log.faults:
-            problem = misfit_of_log(self._disk, self._path, own, self._found, log.next_offset)
+            problem = log_mismatch(self._disk, self._path, own, self._found, log.next_offset)
         if problem:
             log.faults.append(Fault(path, 0, own.next_offset, problem, Invariant.MARK_FITS))
 
@@ -438,7 +438,7 @@ def _describe_legacy(segment: LegacySegment) -> SegmentSurvey:
     )
 
 
-def misfit(own: LogMark, checkpointed: LogMark) -> str:
+def mark_mismatch(own: LogMark, checkpointed: LogMark) -> str:
     """Return why a log's own mark contradicts a checkpoint; empty if it does not.
 
     Three things happen in order: data is synced, the log's mark is written, and the checkpoint is
@@ -462,7 +462,7 @@ def misfit(own: LogMark, checkpointed: LogMark) -> str:
     return ""
 
 
-def misfit_of_log(
+def log_mismatch(
     disk: Disk, path: str, own: LogMark, found: dict[int, set[str]], next_offset: int
 ) -> str:
     """Return why a log's own mark contradicts the log; empty if it does not.

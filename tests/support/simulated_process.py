@@ -36,7 +36,7 @@ class Process:
         self._held: list[asyncio.Handle] = []
         # Tasks that can never continue.
         # Keeping them stops the garbage collector from finalizing them at an unpredictable time.
-        self._stranded: set[asyncio.Task[Any]] = set()
+        self._abandoned: set[asyncio.Task[Any]] = set()
         # Callbacks left until `_interruption` replaces the next one; None means never.
         self._callbacks_left: int | None = None
         self._interruption: Callable[[], None] = lambda: None
@@ -88,7 +88,7 @@ class Process:
         self.is_paused = False
         # Otherwise the interruption would hit the machine's next process.
         self._callbacks_left = None
-        self._stranded = asyncio.all_tasks()
+        self._abandoned = asyncio.all_tasks()
         if not self.died.done():
             self.died.set_result(None)
 

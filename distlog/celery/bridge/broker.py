@@ -197,7 +197,7 @@ class Broker:
             # that no acknowledged task is dropped.
             await self.bindings.add("queue", name)
         elif not await self.bindings.has_queue(name):
-            self.private.refuse_stranded_task("direct", request)
+            self.private.refuse_undeliverable_task("direct", request)
             await self.private.publish("direct", request, writes[""])
             return
         await self._task_queue(name).publish(request, writes[name])
@@ -210,7 +210,7 @@ class Broker:
             await self.bindings.refresh()
         names = self.bindings.queues_for(request.exchange, kind, request.routing_key)
         if not names:
-            self.private.refuse_stranded_task(kind, request)
+            self.private.refuse_undeliverable_task(kind, request)
         for name in names:
             await self._task_queue(name).publish(request, writes[name])
         if not self.bindings.has("private", request.exchange):

@@ -200,7 +200,7 @@ class PrivateQueues:
 
     # --- Writing ---
 
-    def refuse_stranded_task(self, kind: str, request: Publish) -> None:
+    def refuse_undeliverable_task(self, kind: str, request: Publish) -> None:
         """Raise InvalidRequest if a task would wait for its worker in the sender's own memory."""
         if request.task_id is None or kind == "fanout":
             return

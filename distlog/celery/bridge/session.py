@@ -292,7 +292,7 @@ class Session:
 
     def _end_for_lost_lock(self) -> None:
         if self._ending is None and not self._replies.is_closing():
-            # On this socket the news overtakes the deliveries, which a solo pool would run first.
+            # On this socket the notice overtakes the deliveries, which a solo pool would run first.
             self._replies.write(frame((protocol.NO_REPLY, _final(LOCK_LOST))))
         self._end(LOCK_LOST)
 

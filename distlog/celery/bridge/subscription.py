@@ -29,7 +29,7 @@ class Subscription:
         self._source: QueueSession | PrivateQueue
         # By tag, in the order of delivery.
         self.held: dict[int, Job | PrivateJob] = {}
-        # Notified when a job may wait, when `held` has shrunk, and when the locks have news.
+        # Notified when a job may wait, when `held` has shrunk, and when the locks have changed.
         self.changes: Listeners[[Subscription]] = Listeners()
         self._changed = asyncio.Event()
         # Whether the consumer gets its messages without asking for each one.

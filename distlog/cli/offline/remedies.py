@@ -56,9 +56,9 @@ def _index(fault: Fault) -> str:
 
 def _restore(fault: Fault, directory_survey: DirectorySurvey) -> str:
     directory = directory_survey.directory
-    is_misfit = fault.invariant in (Invariant.JOURNAL_CHAIN, Invariant.JOURNAL_FITS)
+    is_mismatch = fault.invariant in (Invariant.JOURNAL_CHAIN, Invariant.JOURNAL_FITS)
     remedy = _replace(fault, directory_survey)
-    if directory is not None and directory.is_split and is_misfit:
+    if directory is not None and directory.is_split and is_mismatch:
         return (
             "if the data directory or the journal directory is an older copy, mount the latest "
             f"one. Otherwise {remedy}"

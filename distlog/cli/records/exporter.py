@@ -289,10 +289,10 @@ class Exporter:
             count = self._decoder.fitting_count(raw, is_json=self._settings.format == "json")
             raw = raw.slice(0, count)
             table = (await self._values.step(self._decoder, raw))()
-            misfits = raw.filter(_has_error(table))
-            if not len(misfits) or not may_widen:
+            mismatched = raw.filter(_has_error(table))
+            if not len(mismatched) or not may_widen:
                 return table
-            found = await self._values.fields(misfits)
+            found = await self._values.fields(mismatched)
             had_fields = bool(self._decoder.fields)
             # This loop ends: each turn adds a field or widens a type, and both have limits.
             if not self._widen(found):
@@ -311,7 +311,7 @@ class Exporter:
 
     def _advise(self, found: Fields) -> None:
         """Print advice, once for each field whose values do not fit its column."""
-        names = self._decoder.misfit_names
+        names = self._decoder.mismatched_names
         for name in sorted((names & found.keys()) - self._advised):
             if text := advice(name, self._decoder.fields[name], found[name]):
                 self._advised.add(name)

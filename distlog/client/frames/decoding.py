@@ -84,7 +84,7 @@ class FieldDecoder:
         self.fields = fields
         self.names = dict(names or column_names(fields))
         # The fields that have had a value that did not fit.
-        self.misfit_names: set[str] = set()
+        self.mismatched_names: set[str] = set()
         self._chosen = frozenset(chosen)
         self._has_chosen_fields = has_chosen_fields
         self._type = in_arrow(pa.struct(fields))
@@ -191,7 +191,9 @@ class FieldDecoder:
             structs[row] = converted_struct(members, (), self._has_chosen_fields, found, problems)
             if problems:
                 errors[row] = error_text(problems)
-                self.misfit_names.update(self.fields.keys() & {each.path[0] for each in problems})
+                self.mismatched_names.update(
+                    self.fields.keys() & {each.path[0] for each in problems}
+                )
         return pa.array(structs, self._type), pa.array(errors, pa.string())
 
 

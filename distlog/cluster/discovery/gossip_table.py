@@ -304,12 +304,12 @@ class GossipTable:
         if not message.wants_answer:
             return None
 
-        def is_news(row: GossipRow) -> bool:
+        def is_update(row: GossipRow) -> bool:
             known = theirs.get(row.node_id)
             return known is None or row.supersedes(known)
 
-        news = self._selected(now, is_news)
-        return encode_rows(news, wants_answer=False) if news else None
+        updates = self._selected(now, is_update)
+        return encode_rows(updates, wants_answer=False) if updates else None
 
     def _selected(self, now: float, is_selected: Callable[[GossipRow], bool]) -> list[GossipRow]:
         """Return the selected rows, each with its present age."""

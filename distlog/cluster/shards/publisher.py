@@ -93,7 +93,7 @@ class MetadataPublisher:
         self._own.update()
         contact = self._contacts.of(origin.shard)
         log = contact.log
-        await self._await_news(log, poll)
+        await self._await_update(log, poll)
         self._attachment.require_leadership()
         if has_lost_record(log, poll):
             contact.is_ahead = True
@@ -103,7 +103,7 @@ class MetadataPublisher:
         records = _after(log, poll.applied) if continues(log, poll) else None
         return self._reply(records, seen=log.truncated)
 
-    async def _await_news(self, log: MetadataLog, poll: Poll) -> None:
+    async def _await_update(self, log: MetadataLog, poll: Poll) -> None:
         """Hold a poll until the log has a new record.  If the reply is a verdict, confirm it."""
         awaits_verdict = reported_state(log, poll) in (ShardState.VERIFYING, ShardState.STALLED)
         if poll.applied == log.published and continues(log, poll) and not awaits_verdict:

@@ -58,7 +58,7 @@ class _Fit(NamedTuple):
     value: Any
 
 
-class _Misfit(Exception):
+class _Mismatch(Exception):
     """A value does not fit.
 
     Each level adds to the path as the error propagates, so values that fit pay nothing for it.
@@ -76,9 +76,9 @@ def prepared(value: Any, schema: Any, unions: Unions, *, is_default: bool = Fals
     """
     try:
         return Preparation(unions, is_default).convert(value, schema, 0)
-    except _Misfit as misfit:
-        path = misfit.path.removeprefix(".") or "value"
-        raise SchemaMismatch(shortened(path), shortened(misfit.problem)) from None
+    except _Mismatch as mismatch:
+        path = mismatch.path.removeprefix(".") or "value"
+        raise SchemaMismatch(shortened(path), shortened(mismatch.problem)) from None
 
 
 class Preparation:
@@ -112,7 +112,7 @@ class Preparation:
             raise SchemaMismatch("value", TOO_DEEP)
         expected: Any = (list, tuple) if kind == "array" else Mapping
         if not isinstance(value, expected):
-            raise _mismatch(value, schema)
+            raise _type_mismatch(value, schema)
         if kind == "record":
             return self._record(value, schema, depth + 1)
         converted = {}
@@ -123,8 +123,8 @@ class Preparation:
                 if kind == "map":
                     self.convert(place, "string", depth)
                 converted[place] = self.convert(each, inner, depth + 1)
-            except _Misfit as misfit:
-                misfit.path = f"[{place!r}]{misfit.path}"
+            except _Mismatch as mismatch:
+                mismatch.path = f"[{place!r}]{mismatch.path}"
                 raise
         return converted if kind == "map" else list(converted.values())
 
@@ -143,15 +143,15 @@ class Preparation:
                     converted[name] = ("null", None)
                 else:
                     missing = missing or name
-            except _Misfit as misfit:
-                misfit.path = f".{name}{misfit.path}"
+            except _Mismatch as mismatch:
+                mismatch.path = f".{name}{mismatch.path}"
                 raise
         # Report an unknown field first, because it is often the missing field with a typing error.
         for name in value:
             if name not in converted:
-                raise _Misfit(f"{schema['name']} has no such field", f".{name}")
+                raise _Mismatch(f"{schema['name']} has no such field", f".{name}")
         if missing is not None:
-            raise _Misfit("it is missing, and has no default", f".{missing}")
+            raise _Mismatch("it is missing, and has no default", f".{missing}")
         return converted
 
     def _default(self, field: Any, depth: int) -> Any:
@@ -191,7 +191,7 @@ class Preparation:
         fits, _ = self._fits(value, {each: branches[each] for each in names}, 0, wants_all=True)
         try:
             best = _best(value, fits, branches)
-        except _Misfit:
+        except _Mismatch:
             return False
         if best is None or best.name != name:
             return False
@@ -231,11 +231,11 @@ class Preparation:
         if key not in self._outcomes:
             try:
                 self._outcomes[key] = (value, self._choice(value, union, depth))
-            except _Misfit as misfit:
-                self._outcomes[key] = (value, (misfit.problem, misfit.path))
+            except _Mismatch as mismatch:
+                self._outcomes[key] = (value, (mismatch.problem, mismatch.path))
         _, outcome = self._outcomes[key]
         if not isinstance(outcome, _Fit):
-            raise _Misfit(*outcome)
+            raise _Mismatch(*outcome)
         return outcome
 
     def _choice(self, value: Any, union: list[Any], depth: int) -> _Fit:
@@ -243,7 +243,7 @@ class Preparation:
         candidates = branches
         if len(branches) > 1 and (names := _candidates(value, branches)):
             candidates = {name: branches[name] for name in names}
-        fits, misfits = self._fits(value, candidates, depth)
+        fits, mismatches = self._fits(value, candidates, depth)
         if fits and self._is_default:
             # Avro gives a default the first branch that matches.
             order = list(map(branch_name, union))
@@ -252,38 +252,38 @@ class Preparation:
             return best
         # Avro's own JSON encoding wraps a value in the name of its branch.
         if isinstance(value, dict) and len(value) == 1 and (name := next(iter(value))) in branches:
-            fits, misfits = self._fits(value[name], {name: branches[name]}, depth)
+            fits, mismatches = self._fits(value[name], {name: branches[name]}, depth)
             if fits:
                 return fits[0]
-            raise misfits[0]
-        deepest = max(misfits, key=lambda misfit: len(misfit.path), default=None)
+            raise mismatches[0]
+        deepest = max(mismatches, key=lambda mismatch: len(mismatch.path), default=None)
         if deepest and (deepest.path or len(branches) == 1):
             raise deepest
-        raise _mismatch(value, union)
+        raise _type_mismatch(value, union)
 
     def _fits(
         self, value: Any, branches: dict[str, Any], depth: int, *, wants_all: bool = False
-    ) -> tuple[list[_Fit], list[_Misfit]]:
-        """Try a value in each branch, and return the fits and the misfits.
+    ) -> tuple[list[_Fit], list[_Mismatch]]:
+        """Try a value in each branch, and return the fits and the mismatches.
 
         Stops at the first branch that leaves the value unchanged, unless `wants_all` is true or the
         value is a default.
         """
         outer_change = self._change
         fits = []
-        misfits = []
+        mismatches = []
         for name, schema in branches.items():
             self._change = SAME
             try:
                 converted = self.convert(value, schema, depth)
-            except _Misfit as misfit:
-                misfits.append(misfit)
+            except _Mismatch as mismatch:
+                mismatches.append(mismatch)
                 continue
             fits.append(_Fit(self._change, name, converted))
             if self._change == SAME and not wants_all and not self._is_default:
                 break
         self._change = outer_change
-        return fits, misfits
+        return fits, mismatches
 
     # --- Scalars ---
 
@@ -296,7 +296,7 @@ class Preparation:
         elif kind in INTEGER_ENDS:
             if type(value) is int or isinstance(value, Integral):
                 if not -INTEGER_ENDS[kind] <= int(value) < INTEGER_ENDS[kind]:
-                    raise _Misfit(f"the number is out of the range of {kind}")
+                    raise _Mismatch(f"the number is out of the range of {kind}")
                 return int(value)
         elif kind in ("float", "double"):
             is_word = isinstance(value, str) and value in NOT_FINITE
@@ -309,11 +309,11 @@ class Preparation:
                 return None
         elif kind in ("string", "enum") and isinstance(value, str):
             if kind == "enum" and value not in schema["symbols"]:
-                raise _Misfit(f"{reprlib.repr(value)} is none of {', '.join(schema['symbols'])}")
+                raise _Mismatch(f"{reprlib.repr(value)} is none of {', '.join(schema['symbols'])}")
             with suppress(UnicodeEncodeError):
                 value.encode()
                 return value
-        raise _mismatch(value, schema)
+        raise _type_mismatch(value, schema)
 
     def _bytes(self, value: Any, schema: Any) -> bytes:
         if isinstance(value, str):
@@ -324,18 +324,18 @@ class Preparation:
                 else:
                     value = base64.b64decode(value, validate=True)
             except ValueError:
-                raise _Misfit(f"{reprlib.repr(value)} is not bytes in base64") from None
+                raise _Mismatch(f"{reprlib.repr(value)} is not bytes in base64") from None
         if not isinstance(value, bytes | bytearray | memoryview):
-            raise _mismatch(value, schema)
+            raise _type_mismatch(value, schema)
         if kind_of(schema) == "fixed" and len(value) != schema["size"]:
-            raise _Misfit(f"it has {len(value)} bytes instead of {schema['size']}")
+            raise _Mismatch(f"it has {len(value)} bytes instead of {schema['size']}")
         return bytes(value)
 
     def _float(self, value: Any, kind: str) -> float:
         try:
             number = float(value)
         except (OverflowError, ValueError):
-            raise _Misfit(f"the number is out of the range of {kind}") from None
+            raise _Mismatch(f"the number is out of the range of {kind}") from None
         if not isinstance(value, float):
             self._note(CONVERTED)
         if isinstance(value, str) or math.isnan(number):
@@ -345,7 +345,7 @@ class Preparation:
         is_too_large = math.isinf(number) or (kind == "float" and abs(number) > FLOAT_MAX)
         was_infinite = math.isinf(number) and given == number
         if is_too_large and not was_infinite:
-            raise _Misfit(f"the number is out of the range of {kind}")
+            raise _Mismatch(f"the number is out of the range of {kind}")
         kept = FLOAT.unpack(FLOAT.pack(number))[0] if kind == "float" else number
         if kept != given:
             self._note(ROUNDED)
@@ -370,7 +370,7 @@ class Preparation:
                 self._check_time(value, given, logical)
             return stored_value(value, schema, logical)
         except (ValueError, ArithmeticError, LookupError, TypeError):
-            raise _mismatch(value, schema) from None
+            raise _type_mismatch(value, schema) from None
 
     def _check_time(self, value: datetime | time, given: Any, logical: str) -> None:
         """Refuse a time whose meaning would change, and note if the type rounds or converts it."""
@@ -378,10 +378,10 @@ class Preparation:
         is_instant = logical.startswith("long-timestamp")
         if is_instant and offset is None and isinstance(given, str):
             problem = "has no time zone: add Z or an offset such as +01:00"
-            raise _Misfit(f"{reprlib.repr(given)} {problem}")
+            raise _Mismatch(f"{reprlib.repr(given)} {problem}")
         if offset and not is_instant and LOGICAL[logical][0] is not date:
             problem = f"has a time zone, which {logical.partition('-')[2]} cannot hold: remove it"
-            raise _Misfit(f"{value.isoformat()} {problem}")
+            raise _Mismatch(f"{value.isoformat()} {problem}")
         if logical == "int-date" or (logical.endswith("millis") and value.microsecond % 1000):
             self._note(ROUNDED)
         elif is_instant == (offset is None):
@@ -411,7 +411,7 @@ def _may_take(schema: Any, value: Mapping[Any, Any]) -> bool:
 def _best(value: Any, fits: list[_Fit], branches: dict[str, Any]) -> _Fit | None:
     """Return the first fit that changes a value least.
 
-    Raises _Misfit if a number does not fit the union's integer or decimal type, and the union's
+    Raises _Mismatch if a number does not fit the union's integer or decimal type, and the union's
     float would round it.
     """
     best = min(fits, key=lambda fit: fit.change, default=None)
@@ -424,7 +424,7 @@ def _best(value: Any, fits: list[_Fit], branches: dict[str, Any]) -> _Fit | None
         is_meant_as_integer = is_integer and isinstance(value, Integral)
         if is_meant_as_decimal or is_meant_as_integer:
             problem = f"it does not fit {_described(each)}, and {best.name} would round it"
-            raise _Misfit(f'{problem}: to allow that, write {{"{best.name}": ...}}')
+            raise _Mismatch(f'{problem}: to allow that, write {{"{best.name}": ...}}')
     return best
 
 
@@ -438,9 +438,9 @@ def _described(schema: Any) -> str:
     return branch_name(schema)
 
 
-def _mismatch(value: Any, schema: Any) -> _Misfit:
+def _type_mismatch(value: Any, schema: Any) -> _Mismatch:
     if value is None:
         shown = "null"
     else:
         shown = reprlib.repr(str(value) if isinstance(value, Decimal) else value)
-    return _Misfit(f"expected {_described(schema)}, not {shown}")
+    return _Mismatch(f"expected {_described(schema)}, not {shown}")

@@ -66,7 +66,7 @@ class BatchesReply(msgspec.Struct, array_like=True):
 
 BATCHES = Method("HttpBatches", BatchesRequest, BatchesReply)
 # Takes an offset for each id.  Returns when one of them is readable, or after HOLD_S.
-NEWS = Method("HttpNews", dict[Unsigned, Unsigned], bool)
+TAIL = Method("HttpNews", dict[Unsigned, Unsigned], bool)
 
 
 class ShardReads:
@@ -85,7 +85,7 @@ class ShardReads:
         self._placement: tuple[int, ...] = ()
         # The last known extent of each partition.
         self._extents: dict[TopicPartition, LogExtent] = {}
-        # The call of NEWS at each shard.  A shard cannot be told to drop it, so it outlasts a wait
+        # The call of TAIL at each shard.  A shard cannot be told to drop it, so it outlasts a wait
         # that another shard ends.  Otherwise a busy tail would pile up calls at an idle shard.
         self._polls: dict[int, asyncio.Task[None]] = {}
         # The offsets for the next such call, by shard and partition id.
@@ -228,7 +228,7 @@ class ShardReads:
 
     async def _poll(self, shard: int) -> None:
         with contextlib.suppress(DistlogError):
-            while not await self._ask(shard, NEWS, self._awaited[shard], HOLD_S + ENDS_TIMEOUT_S):
+            while not await self._ask(shard, TAIL, self._awaited[shard], HOLD_S + ENDS_TIMEOUT_S):
                 pass
 
     def close(self) -> None:
@@ -261,7 +261,7 @@ class ReadsForController:
     def serve(self) -> None:
         links = self._log.shards.links
         links.serve(BATCHES, self._batches)
-        links.serve(NEWS, self._news)
+        links.serve(TAIL, self._tail)
 
     async def _batches(self, _origin: Origin, request: BatchesRequest) -> BatchesReply:
         name = self._log.reads.partition_name(request.partition_id)
@@ -276,7 +276,7 @@ class ReadsForController:
         piece = replace(first, frames=first.frames[request.known_size : end])
         return BatchesReply([piece], has_more=end < len(first.frames))
 
-    async def _news(self, _origin: Origin, offsets: dict[int, int]) -> bool:
+    async def _tail(self, _origin: Origin, offsets: dict[int, int]) -> bool:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(HOLD_S):
                 named = {

@@ -603,12 +603,12 @@ class ConsumerGroup(CooperativeGroup):
             and (state.epoch == AWAY) == member.is_away
         )
 
-    def _has_news(self, member: CooperativeMember) -> bool:
+    def _has_update(self, member: CooperativeMember) -> bool:
         return True
 
     def _answer(self, member: CooperativeMember) -> None:
         assert isinstance(member, ConsumerMember)
-        assert member.reply is not None, "only a waiting member has news"
+        assert member.reply is not None, "only a waiting member gets an update"
         reply = member.reply
         member.reply = None
         if member.is_away:
@@ -624,12 +624,12 @@ class ConsumerGroup(CooperativeGroup):
             confirmed = set(member.resolved.topics)
             partitions = frozenset(each for each in partitions if each.topic in confirmed)
         told = HeartbeatResponse(state.epoch, partitions)
-        is_news = member.needs_assignment or told != member.told
+        is_update = member.needs_assignment or told != member.told
         member.told = told
         member.needs_assignment = False
         member.held |= partitions
         ids = None
-        if is_news:
+        if is_update:
             grants = (state.grants[each] for each in partitions)
             ids = frozenset((grant.topic_id, grant.partition) for grant in grants)
         is_receiving = member.member_id in self._receivers

@@ -251,7 +251,7 @@ class CooperativeGroup:
         self.deadline_s = min(self.deadline_s, member.parked_until_s)
         if self._is_changed or self._has_released(member) or is_awaited:
             self._review(now_s)
-        elif self._storing is None and self._has_news(member):
+        elif self._storing is None and self._has_update(member):
             self._answer(member)
 
     def _has_released(self, member: CooperativeMember) -> bool:
@@ -493,7 +493,7 @@ class CooperativeGroup:
         return sum(len(topic) for member in self.members.values() for topic in member.topics)
 
     def _review(self, now_s: float) -> None:
-        """Store the next generation if anything has changed, or else send members their news."""
+        """Store the next generation if anything has changed, or else send members their updates."""
         if self._storing is not None:
             return
         owners = {
@@ -526,7 +526,7 @@ class CooperativeGroup:
             self._review(now_s)
             return
         for member in self.members.values():
-            if member.reply is not None and self._has_news(member):
+            if member.reply is not None and self._has_update(member):
                 self._answer(member)
 
     def _topic_seen(self, topic: str) -> tuple[int, int]:
@@ -634,10 +634,10 @@ class CooperativeGroup:
             encode_assignment(following.owned),
         )
 
-    def _has_news(self, member: CooperativeMember) -> bool:
-        return member.told != self._news_of(member)
+    def _has_update(self, member: CooperativeMember) -> bool:
+        return member.told != self._response_for(member)
 
-    def _news_of(self, member: CooperativeMember) -> HeartbeatResponse:
+    def _response_for(self, member: CooperativeMember) -> HeartbeatResponse:
         if member.member_id not in self._last:
             return HeartbeatResponse(0, frozenset())
         partitions = (each for each in member.owned if self._wanted.get(each) == member.member_id)
@@ -648,7 +648,7 @@ class CooperativeGroup:
         reply = member.reply
         member.reply = None
         member.parked_until_s = float("inf")
-        member.told = self._news_of(member)
+        member.told = self._response_for(member)
         member.held |= member.told.partitions
         if reply is not None:
             reply(member.told)

@@ -252,9 +252,9 @@ class JournalMachine(RuleBasedStateMachine):
     )
     @rule()
     def begin_sync(self) -> None:
-        has_news = self.journal.sequence > self.journal.acknowledgeable_sequence
+        has_pending = self.journal.sequence > self.journal.acknowledgeable_sequence
         self.ticket = self.journal.begin_sync()
-        assert (self.ticket is not None) == has_news
+        assert (self.ticket is not None) == has_pending
         self.covered = set(self.history.now.entries)
 
     @precondition(lambda self: self.ticket is not None)
@@ -353,9 +353,9 @@ class UnsyncedJournalMachine(JournalMachine):
     )
     @rule()
     def begin_flush(self) -> None:
-        has_news = self.journal.acknowledgeable_sequence > self.journal.durable_sequence
+        has_pending = self.journal.acknowledgeable_sequence > self.journal.durable_sequence
         self.flush = self.journal.begin_flush()
-        assert (self.flush is not None) == has_news
+        assert (self.flush is not None) == has_pending
         self.flushed = set(self.acknowledgeable)
 
     @precondition(lambda self: self.flush is not None)

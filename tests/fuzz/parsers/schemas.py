@@ -132,7 +132,7 @@ def schema_parsers() -> list[Parser[Any]]:
         schema = schema_of(kind, document)
         check = partial(compare, schema)
         invalid = (SchemaInvalid,)
-        misfit = (SchemaMismatch,)
+        mismatch = (SchemaMismatch,)
         if kind == "PROTOBUF":
             descriptors = [schema.descriptor, schema_of(kind, PROTO2).descriptor]
             found += [
@@ -146,7 +146,7 @@ def schema_parsers() -> list[Parser[Any]]:
         record = frame(1, schema.encode(value))
         line = json.dumps(value).encode()
         found += [
-            Parser(f"{kind} record", [record], partial(decode, schema), misfit, changed_bytes, 3),
-            Parser(f"{kind} value", [line], partial(encode, schema), misfit, changed_line, 5),
+            Parser(f"{kind} record", [record], partial(decode, schema), mismatch, changed_bytes, 3),
+            Parser(f"{kind} value", [line], partial(encode, schema), mismatch, changed_line, 5),
         ]
     return found

@@ -101,7 +101,7 @@ class Trial:
                     continue
                 error = cells.get("_error") or ""
                 is_named = column.name in error and is_same_or_null(cell, drawn, column.kind)
-                if is_named and self._may_misfit(column):
+                if is_named and self._may_mismatch(column):
                     continue
                 if is_typed and self._is_json() and with_dates_as_texts(cell) == drawn:
                     # JSON spells a date as a text, and no header says that a text is one.
@@ -114,7 +114,7 @@ class Trial:
     def _is_json(self):
         return self._topic.schema_type in ("", "JSON")
 
-    def _may_misfit(self, column):
+    def _may_mismatch(self, column):
         """Tell whether no single type is sure to hold all values of a column."""
         if column.name in self._changed:
             return True

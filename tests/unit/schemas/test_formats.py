@@ -142,7 +142,7 @@ def test_decimal_beyond_its_precision_is_not_rounded(scale, text):
         ("JSON", {"lines": [{}, {"price": "x"}]}, r"lines\[1\].price: 'x' is not of type"),
     ],
 )
-def test_misfit_names_the_field(kind, change, message):
+def test_type_mismatch_names_the_field(kind, change, message):
     document, value = SAMPLES[kind]
     with pytest.raises(SchemaMismatch, match=f"^{message}"):
         schema_of(kind, document).encode(value | change)

@@ -157,9 +157,9 @@ async function showTail({ topic, signal, table, status }, partition) {
   };
   const step = async () => {
     try {
-      const news = await readTail(values, signal);
-      values.after = news.after;
-      if (news.records.length) records = [...news.records.reverse().sort(newestFirst), ...records].slice(0, TAIL_SIZE);
+      const latest = await readTail(values, signal);
+      values.after = latest.after;
+      if (latest.records.length) records = [...latest.records.reverse().sort(newestFirst), ...records].slice(0, TAIL_SIZE);
       draw(badge("live", "good"));
     } catch (error) {
       const isPassing = error instanceof Failure && PASSING.includes(error.reason);

@@ -189,7 +189,7 @@ def test_header_with_an_impossible_scale_is_ignored(log):
     assert column(log, topic, format="json") == ["1.5", "1e-60"]
 
 
-def test_misfit_costs_its_field(log):
+def test_type_mismatch_costs_its_field(log):
     good = b'{"a":1,"o":{"b":2,"c":3},"l":[4]}'
     bad = b'{"a":"x","o":{"b":2,"c":"y"},"l":[4,"z"]}'
     row = log.scan(topic_with(log, [good, good, bad]), format="json").to_arrow().to_pylist()[2]

@@ -388,7 +388,7 @@ def test_losing_a_third_of_messages_fails_nobody(seed: int) -> None:
     on_virtual_time(lambda: GossipWorld(seed), story)
 
 
-def test_news_spreads_at_once_and_kill_in_five_s() -> None:
+def test_update_spreads_at_once_and_kill_in_five_s() -> None:
     async def story(world: GossipWorld) -> None:
         nodes = await full_view(world, 5)
         started = world.loop.time()

@@ -101,7 +101,7 @@ async def test_digits_and_branches_survive_write_and_export(topic, *, monkeypatc
 
 
 @run_by(with_topic)
-async def test_misfit_is_refused_and_writes_nothing(topic):
+async def test_type_mismatch_is_refused_and_writes_nothing(topic):
     event = await topic.register("default-value", EVENT)
     string = await topic.register("default-key", "string")
     for value, key, words in (
