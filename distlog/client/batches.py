@@ -1,31 +1,40 @@
-"""A batch of a consumer: the frames as the producer wrote them, decoded into records on demand."""
+"""The batches of a consumer: frames as the producer wrote them, decoded into records on demand.
+
+A response has one stored batch, or a *run* of small ones.  Readers treat both alike: `decode_from`
+returns records, and `from_offset` returns a batch.  Programs never see a run, because its
+boundaries depend on when and where the log was read.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+import sys
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields, replace
-from itertools import count
-from typing import Any, TypeVar
+from itertools import accumulate, pairwise, repeat
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError
 
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.client.records import plain_records, structured_record
-from distlog.client.values import NULL, Headers, Record, offset_in
+from distlog.client.values import NULL, Record, offset_in
 from distlog.errors import AnswerInvalid, Unreachable
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     ATTRIBUTE_STRUCTURED,
     PREFIX,
     PREFIX_SIZE,
+    FramesMalformed,
     crc32c,
+    crc32c_of_bytes,
     split_exactly,
 )
 from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
-from distlog.records.kafka.reading import has_gaps, is_gap
-from distlog.records.kafka.records import Headers as KafkaHeaders
+from distlog.records.kafka.reading import has_gaps, is_gap, records_from
 
 Read = TypeVar("Read")
 
@@ -35,6 +44,8 @@ class PartitionCount(int):
 
 
 FRAMES_FIELD = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
+# A run is decoded in parts of about this many bytes, because compressed batches may grow manyfold.
+UNPACKED_PART_SIZE = 1 << 20
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -86,7 +97,17 @@ class Batch:
 
     def from_offset(self, offset: int) -> Batch:
         """Return the same batch, with `wanted` beginning at `offset`."""
+        if offset == self.wanted.start:
+            return self
         return replace(self, wanted=range(offset, self.wanted.stop))
+
+    def decode_from(self, offset: int) -> tuple[Iterator[Record], int]:
+        """Return the requested records from `offset` on, and the end of their offsets."""
+        return self.from_offset(offset).records(), self.wanted.stop
+
+    def count_records(self) -> int:
+        """Return the number of requested records."""
+        return len(self.offsets())
 
     @property
     def is_gap(self) -> bool:
@@ -129,17 +150,15 @@ class Batch:
         Raises:
             AnswerInvalid: The frames are malformed.  This is raised before the first record.
         """
-        if self.attributes & ATTRIBUTE_KAFKA:
-            return self._kafka_records()
-        first = self.wanted.start
-        data = self._data()
         offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
+        if self.attributes & ATTRIBUTE_KAFKA:
+            with self._refusals():
+                return iter(_from_kafka(records_of(self, self.wanted), offset_type))
+        data = self._data()
+        offsets = self.wanted if offset_type is int else map(offset_type, self.wanted)
         if self.attributes & ATTRIBUTE_STRUCTURED:
-            return (
-                structured_record(offset_type(offset), each, self.timestamp_ms)
-                for offset, each in enumerate(data, first)
-            )
-        offsets = count(first) if offset_type is int else map(offset_type, count(first))
+            # No generator: after Ctrl-C it would seem finished, and its records would be skipped.
+            return map(structured_record, offsets, data, repeat(self.timestamp_ms))
         return plain_records(offsets, data, self.timestamp_ms)
 
     def views(self) -> Iterator[memoryview]:
@@ -166,21 +185,6 @@ class Batch:
                 raise self._malformed()
             if offset >= self.wanted.start:
                 yield self.frames[start:position]
-
-    def _kafka_records(self) -> Iterator[Record]:
-        """Return the records of a Kafka batch, with the times that their producer set."""
-        offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
-        return iter(
-            self._read_kafka(
-                lambda record: Record(
-                    offset_type(record.offset),
-                    NULL if record.value is None else record.value,
-                    record.key,
-                    _without_null(record.headers) if record.headers else (),
-                    record.timestamp_ms,
-                )
-            )
-        )
 
     def _read_kafka(self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
         """Apply `form` to all requested records at once, so that a malformed batch fails early."""
@@ -219,14 +223,136 @@ def _batch(frames: bytes, others: dict[str, Any]) -> Batch:
     return Batch(frames=memoryview(frames), **others)
 
 
-def _without_null(headers: KafkaHeaders) -> Headers:
-    return tuple((name, NULL if value is None else value) for name, value in headers)
+def _from_kafka(records: Iterable[KafkaRecord], offset_type: type[int]) -> list[Record]:
+    """Return the records of Kafka batches, with NULL for None."""
+    found = []
+    for offset, value, key, headers, timestamp_ms in records:
+        for _, content in headers:
+            if content is None:
+                headers = tuple((name, NULL if data is None else data) for name, data in headers)
+                break
+        parts = offset_type(offset), NULL if value is None else value, key, headers, timestamp_ms
+        found.append(tuple.__new__(Record, parts))
+    return found
+
+
+class RunRow(NamedTuple):
+    """A stored batch in a run.  A `Batch` would cost as much as decoding a record."""
+
+    base_offset: int
+    record_count: int
+    attributes: int
+    timestamp_ms: int
+    data_crc32c: int
+    frames: bytes
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Run:
+    """Consecutive stored batches of any formats, with verified checksums.
+
+    The other fields are those of `Batch`.  A malformed batch raises only when a reader reaches it,
+    so the records before it stay readable.
+    """
+
+    source: str
+    rows: Sequence[RunRow]
+    wanted: range
+    partition: int
+    topic: str = ""
+    of_several: bool = False
+
+    def from_offset(self, offset: int) -> Batch:
+        """Return the stored batch that has a requested offset, with `wanted` beginning there."""
+        row = self.rows[self._row_number(offset)]
+        return self._stored(row, offset)
+
+    def split(self) -> Iterator[Batch]:
+        """Return the requested batches, as if each had come in a response of its own."""
+        start = self.wanted.start
+        return map(self._stored, self._rows_from(start), repeat(start))
+
+    @property
+    def is_gap(self) -> bool:
+        """Whether none of the requested offsets has a record."""
+        with suppress(AnswerInvalid):
+            return all(batch.is_gap for batch in self.split())
+        return False
+
+    def count_records(self) -> int:
+        """Return the number of requested records.  A malformed batch counts all its offsets."""
+        count = len(self.wanted)
+        with suppress(AnswerInvalid, BatchRefused):
+            for row in filter(has_gaps, self._rows_from(self.wanted.start)):
+                batch = self._stored(row, self.wanted.start)
+                count -= len(batch.wanted) - batch.count_records()
+        return count
+
+    def decode_from(self, offset: int) -> tuple[Iterator[Record], int]:
+        """Return the records of one or more batches from `offset` on, and the end of their offsets.
+
+        Raises AnswerInvalid if the first of these batches is malformed.
+        """
+        offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
+        records: list[Record] = []
+        unpacked_size = 0
+        stop = offset
+        with suppress(BatchRefused, FramesMalformed):
+            for row in self._rows_from(offset):
+                base_offset, record_count, attributes, timestamp_ms, _, frames = row
+                if attributes & ATTRIBUTE_KAFKA:
+                    found, size, _ = records_from(row, offset, sys.maxsize)
+                    records += _from_kafka(found, offset_type)
+                    unpacked_size += size
+                elif attributes & ATTRIBUTE_STRUCTURED:
+                    for number, data in enumerate(split_exactly(frames, record_count), base_offset):
+                        records.append(structured_record(offset_type(number), data, timestamp_ms))
+                else:
+                    offsets = map(offset_type, range(base_offset, base_offset + record_count))
+                    values = split_exactly(frames, record_count)
+                    records += plain_records(offsets, values, timestamp_ms)
+                stop = base_offset + record_count
+                if unpacked_size >= UNPACKED_PART_SIZE:
+                    break
+        if stop == offset:
+            # The batch is malformed.  Decoding it alone raises an error with the reason.
+            return self.from_offset(offset).decode_from(offset)
+        stop = min(stop, self.wanted.stop)
+        first = bisect_left(records, offset, key=attrgetter("offset"))
+        end = bisect_left(records, stop, key=attrgetter("offset"))
+        return iter(records[first:end]), stop
+
+    def _rows_from(self, offset: int) -> Sequence[RunRow]:
+        return self.rows[self._row_number(offset) : self._row_number(self.wanted.stop - 1) + 1]
+
+    def _row_number(self, offset: int) -> int:
+        return bisect_right(self.rows, offset, key=attrgetter("base_offset")) - 1
+
+    def _stored(self, row: RunRow, start: int) -> Batch:
+        base_offset, record_count, attributes, timestamp_ms, data_crc32c, frames = row
+        return Batch(
+            self.source,
+            base_offset,
+            record_count,
+            attributes,
+            timestamp_ms,
+            data_crc32c,
+            memoryview(frames),
+            range(max(base_offset, start), min(base_offset + record_count, self.wanted.stop)),
+            self.partition,
+            self.topic,
+            self.of_several,
+        )
+
+
+# The records of one response.
+Received = Batch | Run
 
 
 def batch_of(
     data: bytes, source: str, next_offset: int, end: int | None, partition: int = 0
-) -> Batch | PartitionCount:
-    """Decode a serialized ConsumeBatchResponse to a batch, or to a number of partitions.
+) -> Received | PartitionCount:
+    """Decode a serialized ConsumeBatchResponse to a batch, a run, or a number of partitions.
 
     The batch's requested offsets are those in [next_offset, end).
     Raises AnswerInvalid if the batch does not contain `next_offset`.
@@ -249,9 +375,11 @@ def batch_of(
     batch_end = base_offset + response.record_count
     if not base_offset <= next_offset < batch_end:
         raise AnswerInvalid(source, f"sent offset {base_offset} where {next_offset} comes next")
+    wanted = range(next_offset, batch_end if end is None else min(batch_end, end))
+    if response.HasField("run"):
+        return Run(source, _run_rows(response, bytes(frames), source), wanted, partition)
     if crc32c(frames) != response.data_crc32c:
-        problem = f"the batch of offsets {base_offset} to {batch_end - 1} was changed on its way"
-        raise Unreachable(source, problem)
+        raise _changed(source, base_offset, response.record_count)
     return Batch(
         source,
         base_offset,
@@ -260,6 +388,32 @@ def batch_of(
         response.timestamp_ms,
         response.data_crc32c,
         frames,
-        range(next_offset, batch_end if end is None else min(batch_end, end)),
+        wanted,
         partition,
     )
+
+
+def _run_rows(response: log_pb2.ConsumeBatchResponse, frames: bytes, source: str) -> list[RunRow]:
+    """Return the batches of a run, and verify their checksums.  Raises like `batch_of`."""
+    run = response.run
+    counts = run.record_counts[:]
+    sizes = run.sizes[:]
+    columns = counts, run.attributes[:], run.timestamps_ms[:], run.data_crc32cs[:]
+    is_complete = all(len(column) == len(sizes) for column in columns) and all(counts)
+    if not is_complete or sum(counts) != response.record_count:
+        raise AnswerInvalid(source, "sent a run whose batches do not cover its offsets")
+    if sum(sizes) != len(frames):
+        raise _changed(source, response.base_offset, response.record_count)
+    base_offsets = accumulate(counts[:-1], initial=response.base_offset)
+    # These are copies, so a batch that the program keeps does not keep the whole response.
+    parts = [frames[start:end] for start, end in pairwise(accumulate(sizes, initial=0))]
+    rows = [tuple.__new__(RunRow, row) for row in zip(base_offsets, *columns, parts, strict=True)]
+    for row in rows:
+        if crc32c_of_bytes(row.frames) != row.data_crc32c:
+            raise _changed(source, row.base_offset, row.record_count)
+    return rows
+
+
+def _changed(source: str, base_offset: int, record_count: int) -> Unreachable:
+    offsets = f"{base_offset} to {base_offset + record_count - 1}"
+    return Unreachable(source, f"the batch of offsets {offsets} was changed on its way")

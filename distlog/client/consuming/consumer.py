@@ -4,7 +4,7 @@ It returns each record once, and in order within each partition.
 
 The consumer starts with partition 0, since most topics have no other.  If the topic has more
 partitions, the node reports their number.  The consumer then reads all partitions concurrently,
-and returns their records one batch at a time.
+and returns their records one response at a time.
 
 A start or an end may be a time, which the consumer replaces by an offset for each partition.
 The offsets of a time in the future are known only when this machine's clock has reached it.
@@ -33,7 +33,7 @@ from distlog.client.arguments import (
     partition_to_read,
     whole_number,
 )
-from distlog.client.batches import Batch, PartitionCount
+from distlog.client.batches import Batch, PartitionCount, Received, Run
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import AsyncLoop
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
@@ -47,7 +47,7 @@ from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import describe_partition
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, PartitionRange, Record, TopicRange, offset_in
-from distlog.errors import DistlogError, InvalidRequest
+from distlog.errors import AnswerInvalid, DistlogError, InvalidRequest
 
 # Named positions in a log.
 EARLIEST = "earliest"
@@ -132,11 +132,11 @@ class Consumer:
         # Closes the readers if the program drops the consumer; None before the first use.
         self._finalizer: finalize[..., Consumer] | None = None
         # The current batch, its remaining records, and the last returned record.
-        self._batch: Batch | None = None
+        self._batch: Received | None = None
         self._records: Iterator[Record] = iter(())
         self._last: Record | None = None
         # Batches that have arrived, and of which no record was returned yet.  Some are only gaps.
-        self._arrived: deque[Batch] = deque()
+        self._arrived: deque[Received] = deque()
         # Whether the program has called `stop`.
         self._is_stopped = False
         # The event loop and the time limit of the running `wait`.
@@ -268,7 +268,7 @@ class Consumer:
                             self._advance(batch)
                         else:
                             self._arrived.append(batch)
-                            found_count += 1 if count == 1 else len(batch.offsets())
+                            found_count += 1 if count == 1 else batch.count_records()
                 finally:
                     self._waiting = None
         if not self._is_stopped:
@@ -293,7 +293,7 @@ class Consumer:
             self._advance(self._batch)
             while self._arrived and self._arrived[0].is_gap:
                 self._advance(self._arrived.popleft())
-        return count + sum(len(batch.offsets()) for batch in self._arrived)
+        return count + sum(batch.count_records() for batch in self._arrived)
 
     def take_record(self) -> Record | None:
         """Return the next record if it has arrived.  Otherwise return None: call `wait`."""
@@ -308,12 +308,17 @@ class Consumer:
     def take_records(self, count_max: int) -> list[Record]:
         """Return the records that have arrived, up to a limit."""
         records: list[Record] = []
-        while len(records) < count_max and not self._is_stopped:
-            if part := list(islice(self._records, count_max - len(records))):
-                self._last = part[-1]
-                records += part
-            elif not self._open_batch():
-                break
+        try:
+            while len(records) < count_max and not self._is_stopped:
+                if part := list(islice(self._records, count_max - len(records))):
+                    self._last = part[-1]
+                    records += part
+                elif not self._open_batch():
+                    break
+        except AnswerInvalid:
+            # The position has passed these records.  The next call raises the error.
+            if not records:
+                raise
         return records
 
     def _open_batch(self) -> bool:
@@ -321,22 +326,41 @@ class Consumer:
         if not self._arrived:
             return False
         self._advance(self._batch)
-        self._records = self._arrived[0].records()
-        self._batch = self._arrived.popleft()
+        batch = self._arrived[0]
+        wanted = batch.wanted
+        records, stop = batch.decode_from(wanted.start)
+        if self.is_closed:
+            # Another thread has closed the consumer meanwhile.
+            return False
+        if stop == wanted.stop:
+            del self._arrived[0]
+        else:
+            batch = replace(batch, wanted=range(wanted.start, stop))
+            self._arrived[0] = replace(batch, wanted=range(stop, wanted.stop))
+        self._records = records
+        self._batch = batch
         return True
 
     def take_batch(self) -> Batch | None:
         """Return the next batch, or the rest of the current one.  If it is None, call `wait`."""
-        if self._is_stopped:
-            return None
         if self._batch is not None:
-            batch = self._batch.from_offset(self.positions[self._batch.partition])
-        elif self._arrived:
-            batch = self._arrived.popleft()
-        else:
-            return None
-        self._advance(batch)
-        return None if batch.is_gap else batch
+            wanted = self._batch.wanted
+            start = wanted.start if self._last is None else self._last.offset + 1
+            rest = replace(self._batch, wanted=range(start, wanted.stop))
+            self._advance(None)
+            self._arrived.appendleft(rest)
+        while self._arrived and not self._is_stopped:
+            batch = self._arrived[0]
+            if isinstance(batch, Run):
+                stored = reversed(list(batch.split()))
+                if not self.is_closed:
+                    del self._arrived[0]
+                    self._arrived.extendleft(stored)
+                continue
+            self._advance(self._arrived.popleft())
+            if not batch.is_gap:
+                return batch
+        return None
 
     async def _first_of_next(self) -> Record:
         while (record := self.take_record()) is None:
@@ -355,7 +379,7 @@ class Consumer:
             raise
         return batch
 
-    async def _receive(self) -> Batch | None:
+    async def _receive(self) -> Received | None:
         """Return the next batch of any partition; None at the end."""
         try:
             if not self.is_closed:
@@ -465,7 +489,7 @@ class Consumer:
             offsets[each.partition] = max(int(found.offset), each.start_offset)
         return offsets
 
-    async def _next_in_time(self) -> Batch | PartitionCount | None:
+    async def _next_in_time(self) -> Received | PartitionCount | None:
         """Like `_next_of_any`, for a start or an end that was in the future."""
         while (self._start or self._end) and not self.is_closed:
             wait_s = _seconds_until(self._start or self._end)
@@ -479,7 +503,7 @@ class Consumer:
                         continue
                     found = await self._next_of_any()
                 if _seconds_until(self._end) > 0:
-                    if isinstance(found, Batch):
+                    if isinstance(found, Received):
                         # The readers that know the end will continue from here.
                         self._starts[found.partition] = found.wanted.stop
                     return found
@@ -529,7 +553,7 @@ class Consumer:
         if not any(batch and batch.partition == partition for batch in batches):
             self._positions[partition] = reader.next_offset
 
-    async def _next_of_any(self) -> Batch | PartitionCount | None:
+    async def _next_of_any(self) -> Received | PartitionCount | None:
         """Return the first batch that arrives from any partition; None when all have ended."""
         # A timeout of `take` must not cancel the reader, which may be connecting or pausing.
         is_timed = self._waiting is not None and self._waiting[1].when() is not None
@@ -539,7 +563,7 @@ class Consumer:
         # A timeout of 0 would cancel a call that yields.
         return await self._turns.next(yields=not is_timed)
 
-    def _advance(self, batch: Batch | None) -> None:
+    def _advance(self, batch: Received | None) -> None:
         """Finish the current batch, and move the position behind `batch` if one is given."""
         if batch is not None:
             self._positions[batch.partition] = batch.wanted.stop

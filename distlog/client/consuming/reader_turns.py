@@ -10,10 +10,10 @@ import heapq
 import itertools
 from functools import partial
 
-from distlog.client.batches import Batch, PartitionCount
+from distlog.client.batches import PartitionCount, Received
 from distlog.client.consuming.partition_reader import PartitionReader
 
-Found = Batch | PartitionCount | None
+Found = Received | PartitionCount | None
 
 
 class ReaderTurns:

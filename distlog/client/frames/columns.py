@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from distlog.client.batches import Batch
+from distlog.client.batches import Batch, Received, Run
 from distlog.client.values import NULL, Record
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE
 from distlog.records.kafka import BatchRefused
@@ -88,31 +88,38 @@ class TableBuilder:
         self._start: int | None = None
         self._stop = 0
 
-    def add(self, batch: Batch) -> Iterator[pa.Table]:
+    def add(self, batch: Received) -> Iterator[pa.Table]:
         """Collect the requested records of a batch, and yield each table that becomes full.
 
         Raises AnswerInvalid.
         """
         for part in _parts(batch):
-            if self._start is None:
-                self._start = part.wanted.start
-            self._stop = part.wanted.stop
-            piece = None
-            if part.record_count >= COLUMNS_COUNT_MIN:
-                with suppress(Malformed, BatchRefused):
-                    piece = _kafka(part) if part.attributes & ATTRIBUTE_KAFKA else _native(part)
-            if piece is None:
-                records = list(part.records())
-                self._loose += records
-                self._size += max(len(part.frames), sum(map(len, _fields(records))))
-                self._count += len(records)
-            else:
-                self._join_loose()
-                self._pieces.append(piece)
-                self._size += len(piece.data)
-                self._count += len(piece.offsets)
-            if self._size >= TABLE_SIZE or self._count >= self._full_count:
-                yield self.take()
+            self._stop = part.wanted.start
+            while self._stop < part.wanted.stop:
+                if self._start is None:
+                    self._start = self._stop
+                self._stop = self._collect(part, self._stop)
+                if self._size >= TABLE_SIZE or self._count >= self._full_count:
+                    yield self.take()
+
+    def _collect(self, part: Received, offset: int) -> int:
+        """Collect some records from `offset` on, and return the end of their offsets."""
+        piece = None
+        if isinstance(part, Batch) and part.record_count >= COLUMNS_COUNT_MIN:
+            with suppress(Malformed, BatchRefused):
+                piece = _kafka(part) if part.attributes & ATTRIBUTE_KAFKA else _native(part)
+        if piece is None:
+            decoded, stop = part.decode_from(offset)
+            records = list(decoded)
+            self._loose += records
+            self._size += sum(PREFIX_SIZE + len(field) for field in _fields(records))
+            self._count += len(records)
+            return stop
+        self._join_loose()
+        self._pieces.append(piece)
+        self._size += len(piece.data)
+        self._count += len(piece.offsets)
+        return part.wanted.stop
 
     def _join_loose(self) -> None:
         if self._loose:
@@ -157,11 +164,15 @@ def header_values(column: pa.ChunkedArray, name: str) -> pa.Array:
     return values.filter(pc.equal(names, name)).drop_null()
 
 
-def _parts(batch: Batch) -> list[Batch]:
+def _parts(batch: Received) -> Iterable[Received]:
     """Split a batch into its Kafka batches, and keep those with requested offsets.
 
-    A batch in any other format is returned whole.
+    A batch in any other format is returned whole, and so is a run of small batches.
     """
+    if isinstance(batch, Run):
+        if len(batch.wanted) < COLUMNS_COUNT_MIN * len(batch.rows):
+            return [batch]
+        return chain.from_iterable(map(_parts, batch.split()))
     if not batch.attributes & ATTRIBUTE_KAFKA:
         return [batch]
     places = []

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from distlog.client.batches import Batch
+from distlog.client.batches import Received
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.frames.bounds import Bounds, Extent
 from distlog.client.frames.columns import RAW, TABLE_COUNT, TABLE_SIZE, TIME, TableBuilder
@@ -57,7 +57,7 @@ class Source:
         )
         try:
             while (batch := await reader.next()) is not None:
-                assert isinstance(batch, Batch), "the reader does not count partitions"
+                assert isinstance(batch, Received), "the reader does not count partitions"
                 for table in filter(len, builder.add(batch)):
                     yield table
         finally:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from distlog.base.runtime import SystemClock
-from distlog.client.batches import Batch
+from distlog.client.batches import Received
 from distlog.client.consuming.consumer import PREFETCH_SIZE_MIN
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.tables.contents import Contents
@@ -155,23 +155,31 @@ class TopicLoad:
 
     async def _follow(self, reader: PartitionReader) -> None:
         while (found := await reader.next()) is not None:
-            if isinstance(found, Batch):
-                self._apply(found)
+            if isinstance(found, Received):
+                await self._apply(found)
             elif found > len(self._readers):
                 self._wake()
+
+    async def _apply(self, batch: Received) -> None:
+        offset = batch.wanted.start
+        while offset < batch.wanted.stop:
+            offset = self._apply_from(batch, offset)
             # Prefetched batches arrive without waiting, and the program's other tasks must run too.
             await asyncio.sleep(0)
 
-    def _apply(self, batch: Batch) -> None:
-        records = list(batch.records())
-        self._has_skipped |= len(records) < len(batch.wanted)
+    def _apply_from(self, batch: Received, offset: int) -> int:
+        """Apply some records from `offset` on, and return the end of their offsets."""
+        decoded, stop = batch.decode_from(offset)
+        records = list(decoded)
+        self._has_skipped |= len(records) < stop - offset
         # A batch that was under way may hold records that `_adopt` has trimmed already.
         start = self._starts[batch.partition]
-        if batch.wanted.start < start:
+        if offset < start:
             records = [each for each in records if each.offset >= start]
         self.contents.apply(records)
-        self.positions[batch.partition] = batch.wanted.stop
+        self.positions[batch.partition] = stop
         self._notify()
+        return stop
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         failure = failure_of(task)
