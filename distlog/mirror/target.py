@@ -32,7 +32,8 @@ from distlog.records.partitions import TopicPartition
 TIMEOUT_S = 20.0
 # The limit of a request with several batches.
 REQUEST_SIZE = 1 << 20
-# The widest batch counts as this size, because the nodes begin a segment for every second one.
+# A gap of OFFSET_COUNT_MAX offsets has few bytes, but two of them fill a segment.  Each counts as
+# this size, so that one request makes the nodes create only a few segments.
 WIDE_GAP_SIZE = REQUEST_SIZE // 8
 # This many offsets fit in a commit, whatever their metadata.
 COMMIT_COUNT = 250

@@ -150,7 +150,7 @@ def make_authorization(
             log.users,
             ThreadWorker(f"{config.node_id}-passwords"),
             secrets.token_bytes,
-            takes_open_passwords=config.insecure_passwords,
+            allows_plaintext_passwords=config.insecure_passwords,
             local_users=local_administrators(config),
             tokens=make_tokens(config),
         ),

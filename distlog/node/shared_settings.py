@@ -116,7 +116,7 @@ class CurrentRelaySettings:
             node_id=config.node_id,
             is_on=config.relay_calls,
             needs_certificates=credentials is not None and config.client_certificates == REQUIRED,
-            takes_open_passwords=config.insecure_passwords,
+            allows_plaintext_passwords=config.insecure_passwords,
             authorities=frozenset(sha256(each.encode()).hexdigest() for each in authorities),
             still_trusts=still_trusts,
             access_settings={flag: texts[flag] for flag in texts if flag.startswith(ACCESS_FLAGS)},

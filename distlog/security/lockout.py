@@ -43,7 +43,7 @@ async def watch_for_lockout(
         await changed.wait()
         await asyncio.sleep(delay_s)
         changed.clear()
-        users = logins.names() if is_encrypted or logins.takes_open_passwords else []
+        users = logins.names() if is_encrypted or logins.allows_plaintext_passwords else []
         if logins.tokens is not None:
             users += sorted(each for each in authorizer.token_names if each.startswith(TOKEN_NAMES))
         # Try the last known administrator first: that usually saves a decision for each user.

@@ -85,7 +85,7 @@ class Logins:
         worker: Worker,
         random_bytes: Callable[[int], bytes],
         *,
-        takes_open_passwords: bool = False,
+        allows_plaintext_passwords: bool = False,
         refusal_delay_s: float = REFUSAL_DELAY_S,
         local_users: Sequence[StoredUser] = (),
         tokens: Tokens | None = None,
@@ -94,7 +94,7 @@ class Logins:
         """Create the checker of logins for one node.
 
         Args:
-            takes_open_passwords: Accept passwords over unencrypted connections, too.
+            allows_plaintext_passwords: Accept passwords over unencrypted connections, too.
             local_users: users from the settings of this node.  They hide users of the cluster with
                 the same names.
             tokens: The checker of tokens; None if this node has no issuer.
@@ -106,7 +106,7 @@ class Logins:
         self._local_users = {user.name: user for user in local_users}
         self._worker = worker
         self._random_bytes = random_bytes
-        self.takes_open_passwords = takes_open_passwords
+        self.allows_plaintext_passwords = allows_plaintext_passwords
         self.refusal_delay_s = refusal_delay_s
         # The key for the cached hashes, and for the salts of users who do not exist.
         self._secret = random_bytes(32)

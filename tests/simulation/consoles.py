@@ -66,7 +66,7 @@ class Console:
             log.users,
             worker,
             random_bytes,
-            takes_open_passwords=True,
+            allows_plaintext_passwords=True,
             local_users=local_users,
             tokens=tokens_of(self.clock) if has_issuer else None,
             clock=self.clock,

@@ -88,7 +88,7 @@ class Port:
         self.log = log = log_of(machine)
         worker = SimulatedWorker(machine)
         log.peers.kafka_address_of = lambda node_id: f"{node_id}:{PORT}"
-        logins = Logins(log.users, worker, bytes, takes_open_passwords=True, **login_settings)
+        logins = Logins(log.users, worker, bytes, allows_plaintext_passwords=True, **login_settings)
         self.listener = KafkaListener(
             log,
             node_id=machine.node_id,

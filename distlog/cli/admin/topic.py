@@ -325,7 +325,9 @@ def run(namespace: argparse.Namespace) -> int:
             raise ConfigurationInvalid("distlog topic configure", problem)
     elif namespace.action == "trim":
         first_kept(namespace.before)
-    elif namespace.action == "delete" and not namespace.yes and not is_meant(namespace.name):
+    elif (
+        namespace.action == "delete" and not namespace.yes and not confirm_deletion(namespace.name)
+    ):
         print_error(f"the name is different: {namespace.name!r} was not deleted")
         return 1
     asyncio.run(act(namespace))
@@ -359,7 +361,7 @@ def _configs(namespace: argparse.Namespace) -> dict[str, str | None]:
     return dict(pairs)
 
 
-def is_meant(name: str) -> bool:
+def confirm_deletion(name: str) -> bool:
     """Ask the user to type the topic's name; return whether the answer is right.
 
     Raises ConfigurationInvalid without a terminal.

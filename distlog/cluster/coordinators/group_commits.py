@@ -75,7 +75,7 @@ class CommitQueue:
         self._next_batch_at_s = 0.0
         # The group and the id of each member of the last batch that has not committed again.
         self._absent: set[tuple[str, str]] = set()
-        # The next batch does not wait for this many absent members.
+        # The next batch waits a little longer while more than this many members are absent.
         self._absent_count_max = 0.0
         # The commits that were stored since the node started.
         self.stored_count = 0

@@ -165,7 +165,7 @@ class Mover:
                 return await self._commit(seen)
             case MovePhase.COMMITTED if await self._ask(seen, move.target):
                 # No shard in reach may send a client back to the source after its release.
-                await self._shards.spread()
+                await self._shards.await_propagation()
                 return advanced(move, MovePhase.DONE)
         return None
 

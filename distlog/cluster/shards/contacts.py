@@ -18,10 +18,10 @@ from distlog.state.shards.table import RIGHTS, MetadataLog
 # A shard that has not polled for this long is silent.
 SILENCE_S = 10.0
 # A poll *matches* if the metadata records that the shard has applied are a prefix of its metadata
-# log on the controller.  The shard then counts as in step for this long.
-IN_STEP_S = 2 * POLL_WAIT_S
+# log on the controller.  The shard then counts as in sync for this long.
+IN_SYNC_S = 2 * POLL_WAIT_S
 # How long a change waits for the shards that it does not concern.
-SPREAD_WAIT_S = 1.0
+PROPAGATION_WAIT_S = 1.0
 
 
 class ShardReport(NamedTuple):
@@ -40,7 +40,7 @@ class ShardReport(NamedTuple):
     usage: Usage
     is_log_full: bool
     # Whether a change of users or rules has not reached the shard.
-    lacks_rights: bool
+    has_stale_acls: bool
 
 
 @dataclass(slots=True)
@@ -55,7 +55,7 @@ class Contact:
     poll: Poll | None = None
     state: ShardState = ShardState.ACTIVE
     # The time of the last matching poll.
-    in_step_at: float = -math.inf
+    in_sync_at: float = -math.inf
     # Whether the shard has applied a metadata record that the log has never had.
     is_ahead: bool = False
     # The write counts of the controller and the shard at the last no-op record.  When they change,
@@ -102,7 +102,7 @@ class Contacts:
     def note(self, shard: int, poll: Poll) -> None:
         """Note a poll of a shard's registered group."""
         contact = self.of(shard)
-        if self._is_copy(shard, poll):
+        if self._is_stale(shard, poll):
             return
         contact.heard_at = self._clock.monotonic()
         state = reported_state(contact.log, poll)
@@ -111,27 +111,30 @@ class Contacts:
         if not is_deposed or state is not ShardState.ACTIVE:
             contact.poll = poll
             contact.state = state
-        if continues(contact.log, poll):
-            contact.in_step_at = contact.heard_at
+        if poll_matches(contact.log, poll):
+            contact.in_sync_at = contact.heard_at
             if poll.applied > contact.applied:
                 contact.applied = poll.applied
                 self.progress.notify()
 
-    def _is_copy(self, shard: int, poll: Poll) -> bool:
-        """Tell whether a poll comes from an old copy of a shard that runs, or is only late."""
-        return self.is_in_step(shard) and not continues(self._logs[shard], poll)
+    def _is_stale(self, shard: int, poll: Poll) -> bool:
+        """Tell whether a poll does not match, although its shard is in sync.
+
+        Such a poll was delayed, or comes from an old copy that runs beside the real shard.
+        """
+        return self.is_in_sync(shard) and not poll_matches(self._logs[shard], poll)
 
     # --- Facts -----------------------------------------------------------------------------------
 
-    def is_in_step(self, shard: int) -> bool:
+    def is_in_sync(self, shard: int) -> bool:
         """Tell whether the registered group of a shard has sent a matching poll lately."""
         if shard not in self._logs:
             return False
-        return self._clock.monotonic() - self.of(shard).in_step_at < IN_STEP_S
+        return self._clock.monotonic() - self.of(shard).in_sync_at < IN_SYNC_S
 
     @property
-    def are_all_in_step(self) -> bool:
-        return all(map(self.is_in_step, self._logs))
+    def are_all_in_sync(self) -> bool:
+        return all(map(self.is_in_sync, self._logs))
 
     @property
     def is_any_ahead(self) -> bool:
@@ -171,7 +174,7 @@ class Contacts:
             size=poll.size if poll else None,
             usage=self.usage(shard),
             is_log_full=contact.log.is_full,
-            lacks_rights=shard in self.awaited(RIGHTS),
+            has_stale_acls=shard in self.awaited(RIGHTS),
         )
 
     # --- Waiting ---------------------------------------------------------------------------------
@@ -203,7 +206,7 @@ class Contacts:
         if shards := missing():
             raise _not_applied(key, shards)
 
-    async def spread(self) -> None:
+    async def await_propagation(self) -> None:
         """Give the shards that are in reach a moment to apply all metadata records so far."""
         needed = [
             (self.of(shard), log.published)
@@ -211,11 +214,11 @@ class Contacts:
             if not self.is_unavailable(shard) and self._links.view(shard).leader_id
         ]
         await self.progress.until(
-            lambda: all(contact.applied >= number for contact, number in needed), SPREAD_WAIT_S
+            lambda: all(contact.applied >= number for contact, number in needed), PROPAGATION_WAIT_S
         )
 
 
-def continues(log: MetadataLog, poll: Poll) -> bool:
+def poll_matches(log: MetadataLog, poll: Poll) -> bool:
     """Tell whether a poll matches: the shard has applied a prefix of its metadata log."""
     return log.checksum_at(poll.applied) == poll.checksum
 

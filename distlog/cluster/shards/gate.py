@@ -111,7 +111,7 @@ class ShardGate:
         """
         await self.confirm_applied(key)
         if self._attachment.is_leader and self._attachment.state.shards.version != version:
-            await self.contacts.spread()
+            await self.contacts.await_propagation()
 
     async def confirm_applied(self, key: str) -> None:
         """On any node, wait until the shards have applied the awaited metadata with this key.

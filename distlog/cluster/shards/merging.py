@@ -19,7 +19,7 @@ from distlog.cluster.shards.schema_uploads import SchemaUploads
 from distlog.errors import InvalidRequest
 from distlog.records.partitions import TopicPartition
 from distlog.state.ids import rank_of
-from distlog.state.metadata.replacement import is_in_step, may_be_unconfirmed, pending_deletions
+from distlog.state.metadata.replacement import is_in_sync, may_be_unconfirmed, pending_deletions
 from distlog.state.shards.ownership import OwnershipTable
 from distlog.state.shards.records import (
     Change,
@@ -142,7 +142,7 @@ class WaitingGroup:
         # A replacement restarts the list, so the numbers of an earlier group say nothing.
         if not self.copy.shards or self.epochs_ahead(state) < 0:
             return False
-        return self.registrant.applied >= log.truncated and not is_in_step(state, self.registrant)
+        return self.registrant.applied >= log.truncated and not is_in_sync(state, self.registrant)
 
 
 def newest_copy(
@@ -264,7 +264,7 @@ def _pending_deletions(state: State, groups: Sequence[WaitingGroup]) -> set[int]
     return {
         topic_id
         for each in groups
-        if is_in_step(state, each.registrant)
+        if is_in_sync(state, each.registrant)
         for topic_id in pending_deletions(state, each.number)
     }
 

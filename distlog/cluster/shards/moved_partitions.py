@@ -25,7 +25,7 @@ from distlog.state.shards.records import Move, MovePhase, Ownership, PutOwnershi
 from distlog.state.tables import TERM_JUMP, State
 
 # A move raises an ownership epoch by 1, and a repair by more.  So a copy that is at most one epoch
-# behind has the same records at its offsets as the partition has had since.
+# behind has missed no repair, and is a prefix of the partition's current log.
 REPAIR_EPOCH_STEP = 2
 
 
@@ -55,13 +55,13 @@ class MovedPartitions:
         self._holdings |= {each.number: each.request.holdings for each in groups}
         # The shards whose partitions this plan checks.
         self._checked = {each.number for each in groups}
-        # The shards whose records may differ from those that the committed offsets have counted.
-        self._forked = {each.number for each in groups if each.has_other_history(state)}
+        # The shards that may have other records than consumers have read at the same offsets.
+        self._diverged = {each.number for each in groups if each.has_other_history(state)}
         if merged is not None:
             self._checked.add(CONTROLLER)
             if any(each.controller_epoch > own.controller_epoch for each in self._views):
-                self._forked.add(CONTROLLER)
-        self._has_forks = bool(self._forked) or _hides_replacement(state, groups)
+                self._diverged.add(CONTROLLER)
+        self._has_divergence = bool(self._diverged) or _hides_replacement(state, groups)
         # The new rows of the ownership table.
         self._rows: dict[int, Ownership] = {}
         # By shard: the partitions whose parked copies it serves, and those that it starts empty.
@@ -159,17 +159,17 @@ class MovedPartitions:
                 self.stale[shard].append(partition_id)
 
     def _keep(self, partition_id: int, row: Ownership, shard: int, copy: HeldCopy) -> None:
-        """Let a shard serve its copy, and lower the offsets that have counted other records."""
+        """Let a shard serve its copy, and lower committed offsets that refer to other records."""
         # Shard 0 has forgotten the moves, so it cannot tell which shards the records have passed.
-        is_forgotten = self._own.ownership.of(partition_id).epoch != row.epoch
-        may_differ = not _is_recent(row, copy) or (is_forgotten and self._has_forks)
+        has_lost_moves = self._own.ownership.of(partition_id).epoch != row.epoch
+        may_differ = not _is_prefix(row, copy) or (has_lost_moves and self._has_divergence)
         if copy.parking is not None:
             self._kept[shard].append(partition_id)
         elif shard == row.shard and not may_differ:
             # The rules for partitions that have never moved apply.
             return
-        may_differ = may_differ or shard in self._forked
-        self.ends[shard][partition_id] = copy.start_offset if may_differ else copy.safe_end
+        must_rewind = may_differ or shard in self._diverged
+        self.ends[shard][partition_id] = copy.start_offset if must_rewind else copy.safe_end
 
     def _handed_to(self, shard: int, row: Ownership) -> Ownership:
         """Return a row whose leader epochs are above all that the lost owner can have reached."""
@@ -181,9 +181,10 @@ class MovedPartitions:
 
 
 def _hides_replacement(state: State, groups: Sequence[WaitingGroup]) -> bool:
-    """Tell whether shard 0's lost history may have replaced a shard that it also added or removed.
+    """Tell whether shard 0's lost history may contain a replacement that no epoch shows.
 
-    No epochs can be compared then.  But each replacement and each removal retires one group.
+    If that history also added or removed the replaced shard, there are no two epochs to compare.
+    But each replacement and each removal retires one group, so a surplus of retired groups tells.
     """
     retired_ids = {each for group in groups for each in group.request.identity.retired_ids}
     retired_ids.difference_update(state.shards.identity.retired_ids)
@@ -199,18 +200,18 @@ def _best_holder(row: Ownership, held: Mapping[int, HeldCopy], *, is_cancelled: 
     ranks = {}
     for shard, copy in held.items():
         is_owner = shard == row.shard
-        is_recent = _is_recent(row, copy)
+        is_prefix = _is_prefix(row, copy)
         if not copy.is_whole or (copy.parking is Parking.INCOMING and not is_owner):
             continue
-        if not is_recent and copy.next_offset == 0:
+        if not is_prefix and copy.next_offset == 0:
             # With this copy, the partition would start empty without --allow-empty-partitions.
             continue
         # The owner wins a tie, except that all partitions of a cancelled move return to its source.
         wins_tie = not is_owner if is_cancelled else is_owner
-        ranks[shard] = (is_recent, copy.next_offset, wins_tie)
+        ranks[shard] = (is_prefix, copy.next_offset, wins_tie)
     return max(ranks, key=ranks.__getitem__, default=None)
 
 
-def _is_recent(row: Ownership, copy: HeldCopy) -> bool:
-    """Tell whether a copy is a beginning of the partition's present records."""
+def _is_prefix(row: Ownership, copy: HeldCopy) -> bool:
+    """Tell whether a copy is a prefix of the partition's current log."""
     return copy.parking is not Parking.STALE and 0 <= row.epoch - copy.epoch < REPAIR_EPOCH_STEP

@@ -159,6 +159,6 @@ class OwnState:
             has_lost_history=is_fenced or self._contacts.is_any_ahead,
             awaits_backup=is_from_backup and not self._waiting.current(),
             is_registered=is_registered if info else not self._waiting.is_taken_for_controller(),
-            is_verified=is_verified or self._contacts.are_all_in_step,
+            is_verified=is_verified or self._contacts.are_all_in_sync,
             is_stalled=self._waiting.newer_group(self._contacts) is not None,
         )

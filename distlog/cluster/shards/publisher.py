@@ -14,7 +14,7 @@ from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
-from distlog.cluster.shards.contacts import Contact, continues, reported_state
+from distlog.cluster.shards.contacts import Contact, poll_matches, reported_state
 from distlog.cluster.shards.gate import ShardGate
 from distlog.cluster.shards.links import Links, Origin
 from distlog.cluster.shards.polls import POLL_WAIT_S, Poll, PollReply, own_info, write_count
@@ -100,17 +100,17 @@ class MetadataPublisher:
             self._own.update()
         if self._own.state is ShardState.DIVERGED:
             raise InvalidRequest("shard", self._own.message)
-        records = _after(log, poll.applied) if continues(log, poll) else None
+        records = _after(log, poll.applied) if poll_matches(log, poll) else None
         return self._reply(records, seen=log.truncated)
 
     async def _await_update(self, log: MetadataLog, poll: Poll) -> None:
         """Hold a poll until the log has a new record.  If the reply is a verdict, confirm it."""
         awaits_verdict = reported_state(log, poll) in (ShardState.VERIFYING, ShardState.STALLED)
-        if poll.applied == log.published and continues(log, poll) and not awaits_verdict:
+        if poll.applied == log.published and poll_matches(log, poll) and not awaits_verdict:
             await self._contacts.progress.until(
                 lambda: log.published > poll.applied or not self._attachment.is_leader, POLL_WAIT_S
             )
-        if awaits_verdict or not continues(log, poll):
+        if awaits_verdict or not poll_matches(log, poll):
             # A deposed leader lacks the metadata records of its successor.
             await self._attachment.replica.reads.wait()
 
@@ -249,7 +249,7 @@ class MetadataPublisher:
         due = {
             shard: (contact, self._writes_so_far(contact))
             for shard, contact in self._contacts.all().items()
-            if self._contacts.is_in_step(shard)
+            if self._contacts.is_in_sync(shard)
             and now >= contact.no_op_due_at
             and NO_OPS not in contact.log.awaited
             and self._writes_so_far(contact) != contact.covered_writes
@@ -271,7 +271,7 @@ class MetadataPublisher:
 
 def has_lost_record(log: MetadataLog, poll: Poll) -> bool:
     """Tell whether a shard has applied a metadata record that its log has never had."""
-    return poll.applied >= log.truncated and not continues(log, poll)
+    return poll.applied >= log.truncated and not poll_matches(log, poll)
 
 
 def _after(log: MetadataLog, number: int) -> list[bytes]:

@@ -243,7 +243,7 @@ class ShardRecovery:
         missed = ""
         if report.is_log_full:
             missed += "; its metadata log is full"
-        if report.lacks_rights:
+        if report.has_stale_acls:
             missed += "; it lacks a change of users or rules"
         if report.is_silent or not is_led:
             return "silent", (self._links.problem(number) or "it fetches no metadata") + missed
@@ -262,7 +262,7 @@ class ShardRecovery:
         if has_existed or number == CONTROLLER:
             await self._writes.execute(lambda: RemoveShard(number))
             logger.info("removed a shard shard=%d", number)
-            await self._contacts.spread()
+            await self._contacts.await_propagation()
         return has_existed
 
     async def discard_stale(self, number: int) -> int:
@@ -320,7 +320,7 @@ class ShardRecovery:
         cluster_id = table.by_number[number].cluster_id if number != CONTROLLER else own_id
         for shard in [number] if number != CONTROLLER else list(table.metadata_logs):
             await self._contacts.confirm_applied(replaced_key(shard), ACCEPTANCE_WAIT_S)
-        await self._contacts.spread()
+        await self._contacts.await_propagation()
         return ReplaceResult(cluster_id, True, plan)
 
     async def _holdings_beside(self, number: int) -> dict[int, Holdings]:

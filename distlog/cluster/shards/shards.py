@@ -205,9 +205,9 @@ class Shards:
         """Return the shards that may not have applied the metadata with this key."""
         return self._contacts.awaited(key)
 
-    async def spread(self) -> None:
+    async def await_propagation(self) -> None:
         """Give the shards that are in reach a moment to apply all metadata records so far."""
-        await self._contacts.spread()
+        await self._contacts.await_propagation()
 
     # --- Calls from other nodes ------------------------------------------------------------------
 

@@ -100,7 +100,7 @@ class WaitingGroups:
         table = self._attachment.state.shards
         for each in self._unlisted():
             info = each.group.info
-            if contacts.is_in_step(info.number):
+            if contacts.is_in_sync(info.number):
                 continue
             listed = table.by_number.get(info.number)
             # The versions alone cannot tell, because the controller may have counted on since.

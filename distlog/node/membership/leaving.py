@@ -124,8 +124,8 @@ class LeaveProcess:
         if log.is_leader:
             await log.admin.transfer_leadership()
         status = log.status(with_topics=False)
-        place = host_and_port(status.leader_address) or self._another(status.members)
-        if place is None or log.is_leader:
+        address = host_and_port(status.leader_address) or self._another(status.members)
+        if address is None or log.is_leader:
             raise no_leader("an election is under way")
         member = MemberIdentity(
             replica.configuration.cluster_id,
@@ -134,7 +134,7 @@ class LeaveProcess:
         )
         self._asking_count += 1
         try:
-            await self._interfaces.remove_member(place, member)
+            await self._interfaces.remove_member(address, member)
         except (*REFUSED, MembershipChangeRefused):
             raise
         except BaseException:
@@ -150,6 +150,6 @@ class LeaveProcess:
         That member accepts the request if it is the leader.
         """
         others = (each for each in members if each.node_id != self._settings.node_id)
-        places = [place for each in others if (place := host_and_port(each.client_address))]
+        addresses = [address for each in others if (address := host_and_port(each.client_address))]
         self._turn += 1
-        return places[self._turn % len(places)] if places else None
+        return addresses[self._turn % len(addresses)] if addresses else None

@@ -626,7 +626,7 @@ def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> Non
     for number, report in shards.reports().items():
         samples.put("shard_silent", report.is_silent, str(number))
         samples.put("shard_orders_behind", report.metadata_lag, str(number))
-        samples.put("shard_rights_behind", report.lacks_rights, str(number))
+        samples.put("shard_rights_behind", report.has_stale_acls, str(number))
         samples.put("shard_list_full", report.is_log_full, str(number))
     if shards.is_controller and log.is_leader:
         _move(samples, log)

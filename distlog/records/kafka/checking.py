@@ -81,8 +81,8 @@ class CheckedBatch:
     # The size of the largest record if it is above `record_size_max`; otherwise 0.
     oversize: int = 0
     is_transactional: bool = False
-    # Whether the uncompressed records contain the bytes that `check_batch` got as `wanted`.
-    has_wanted: bool = False
+    # Whether the uncompressed records contain the bytes that `check_batch` got as `needle`.
+    has_needle: bool = False
 
 
 def is_large(*batches: bytes | memoryview) -> bool:
@@ -105,7 +105,7 @@ def check_batch(
     bad_count_max: int = 1,
     may_be_transactional: bool = False,
     is_mirrored: bool = False,
-    wanted: bytes = b"",
+    needle: bytes = b"",
 ) -> CheckedBatch:
     """Check one batch as a producer sent it, records included.  Pure: it may run in any thread.
 
@@ -117,6 +117,7 @@ def check_batch(
         record_size_max: A larger record is reported as `oversize`; 0 means no limit.
         bad_count_max: The most records that a refusal names for breaking `rules`; at least 1.
         is_mirrored: Allow LogAppendTime, and gaps before records.
+        needle: Bytes to search for in the uncompressed records.
     """
     if len(batch) > size_max:
         raise BatchTooLarge(len(batch), size_max)
@@ -178,7 +179,7 @@ def check_batch(
         base_sequence,
         oversize,
         bool(attributes & TRANSACTIONAL),
-        wanted != b"" and wanted in bytes(data),
+        needle != b"" and needle in bytes(data),
     )
 
 

@@ -91,8 +91,9 @@ class Rpc:
     pause: Pause = Pause.OVER_GRPC
     # The call costs a round of Raft, and a round trip to the child process that parses schemas.
     runs_schema_job: bool = False
-    # Makes a large write of the service Log or Cluster wait for memory (`LargeRecordsWait`).  These
-    # bytes are assumed if the client announces no size; with 0, the limit for records decides.
+    # For a write of the service Log or Cluster: the bytes that `LargeRecordsWait` reserves if the
+    # client announces no size.
+    # 0: the limit for records decides.  None: the call never waits for memory.
     usual_size: int | None = None
 
     # --- Messages and traces ---

@@ -166,7 +166,7 @@ class Sessions:
     def _describe(self, caller: Caller, request: Request) -> Session:
         gate = self._gate
         logins = self._gate.logins
-        is_safe = logins is not None and (caller.is_encrypted or logins.takes_open_passwords)
+        is_safe = logins is not None and (caller.is_encrypted or logins.allows_plaintext_passwords)
         needs_login = gate.authorizer.needs_login or not self._admits_anonymous
         return Session(
             subject=caller.subject,

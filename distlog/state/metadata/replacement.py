@@ -61,7 +61,7 @@ class Registrant(Stored, frozen=True):
 # --- Metadata records ----------------------------------------------------------------------------
 
 
-def is_in_step(state: State, group: Registrant) -> bool:
+def is_in_sync(state: State, group: Registrant) -> bool:
     """Tell whether the shard's log continues the metadata records that a group has applied."""
     log = state.shards.metadata_logs.get(group.info.number)
     return log is not None and log.checksum_at(group.applied) == group.checksum
@@ -96,7 +96,7 @@ def restart_log(state: State, group: Registrant) -> None:
     old = table.metadata_logs.get(shard, MetadataLog())
     ends = _ends_of_copies(state, group)
     log = MetadataLog(group.applied, group.checksum, awaited=dict.fromkeys(old.awaited, NEXT_IMAGE))
-    if is_in_step(state, group):
+    if is_in_sync(state, group):
         for encoded, _ in old.pending[group.applied - old.truncated :]:
             # The plan relies on the logs that the group has now.  The image has the newest move.
             if not isinstance(decode_metadata(encoded)[1], Move | Revive):
@@ -131,7 +131,7 @@ def abort_transactions(state: State, group: Registrant) -> None:
 
 def torn_transactions(state: State, group: Registrant) -> set[str]:
     """Return the ids of the transactions of which readers may see only a part."""
-    if is_in_step(state, group) and not group.is_new:
+    if is_in_sync(state, group) and not group.is_new:
         return set()
     ends = [*_pending_ends(state, group), *_ends_of_copies(state, group)]
     # An open transaction is aborted everywhere.

@@ -91,7 +91,7 @@ class ServedNode:
             SimpleNamespace(),
             AuditLog(SimpleNamespace(append=len), worker, machine.clock, str),
             random_bytes,
-            Logins(self.log.users, worker, random_bytes, takes_open_passwords=True),
+            Logins(self.log.users, worker, random_bytes, allows_plaintext_passwords=True),
         )
         shared = {"gate": self.authorization.gate, "random_bytes": random_bytes, "worker": worker}
         self.grpc = Services(self.log, now=machine.clock.monotonic, **shared)

@@ -22,7 +22,7 @@ def parsed(command):
     return parser.parse_args(arguments)
 
 
-async def typed(client, command):
+async def run_command(client, command):
     """Run a command, and return its exit code."""
     namespace = parsed(command)
     if namespace.action == "move" or (namespace.action == "drain" and not namespace.undo):

@@ -11,7 +11,7 @@ from distlog.client.admin import routing_of
 from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, TopicNotFound
 from distlog.state.shards.records import MovePhase
 from tests.simulation.consoles import Console
-from tests.simulation.moves.commands import parsed, typed
+from tests.simulation.moves.commands import parsed, run_command
 from tests.simulation.moves.moving import held, reach
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer
@@ -104,16 +104,18 @@ async def test_bad_requests_change_nothing(shards):
 async def test_command_gathers_a_topic_from_two_shards(shards, *, capsys):
     async with any_client(shards) as client:
         await create(client, "all", 3)
-        assert await typed(client, "topic move t --to 2 --dry-run") == 0
+        assert await run_command(client, "topic move t --to 2 --dry-run") == 0
         shown = capsys.readouterr().out
         assert "then: the partitions on shard 1\nneeds consent: " in shown
         assert await client.describe_move() is None
-        assert await typed(client, "topic move t --to 2 --allow-leaving-first-shard --json") == 0
+        assert (
+            await run_command(client, "topic move t --to 2 --allow-leaving-first-shard --json") == 0
+        )
         done = json.loads(capsys.readouterr().out)["moves"]
         assert [(each["source"], each["phase"]) for each in done] == [(0, "done"), (1, "done")]
         assert done[0]["rate_max"] == 50 << 20
         assert await owners(client) == [2, 2, 2]
-        assert await typed(client, "topic move t --to 2") == 0
+        assert await run_command(client, "topic move t --to 2") == 0
         assert capsys.readouterr().out == "nothing to move\n"
 
 
@@ -123,9 +125,9 @@ async def test_move_outlasts_its_command_and_the_leader(shards, *, capsys):
         await create(client)
         with held(MovePhase.COPYING):
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(typed(client, "topic move t --to 0"), 2)
+                await asyncio.wait_for(run_command(client, "topic move t --to 0"), 2)
             assert "the move goes on" in capsys.readouterr().err
-            repeated = asyncio.create_task(typed(client, "topic move t --to 0 --rate 1MiB/s"))
+            repeated = asyncio.create_task(run_command(client, "topic move t --to 0 --rate 1MiB/s"))
             await asyncio.sleep(2)
             assert (await listed(client)).endswith("t 0 1 0 copying - 1.0 MiB/s")
             shards[0].leader().kill()
@@ -142,7 +144,7 @@ async def test_cancelled_move_fails_its_command(shards, *, capsys):
     async with any_client(shards) as client:
         await create(client)
         with held(MovePhase.COPYING):
-            command = asyncio.create_task(typed(client, "topic move t --to 0"))
+            command = asyncio.create_task(run_command(client, "topic move t --to 0"))
             await reach(shards, MovePhase.COPYING)
             assert "t 0 1 0 cancelled" in await listed(client, "--cancel")
         assert await command == 1
@@ -167,7 +169,7 @@ async def test_command_skips_deleted_topics(shards, *, capsys, command, deleted,
         for name, number in ("a", 1), ("b", 1), ("c", 2):
             await client.create_topic(name, shards=number)
         with held(MovePhase.COPYING):
-            running = asyncio.create_task(typed(client, command))
+            running = asyncio.create_task(run_command(client, command))
             await reach(shards, MovePhase.COPYING)
             for name in deleted:
                 await client.delete_topic(name)
@@ -185,7 +187,7 @@ async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
         await producer.open()
         await producer.add(0)
         await producer.send(0, b"open", shard=1)
-        assert await typed(client, "topic move t --to 0") == 1
+        assert await run_command(client, "topic move t --to 0") == 1
         assert "the move waits for you: the transaction 'billing'" in capsys.readouterr().err
         assert "stuck: the transaction 'billing'" in await listed(client)
         (finding,) = await doctor.examine_metadata(await routing_of(client).leader())
@@ -197,7 +199,7 @@ async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
         assert node.value("distlog_move_running") == node.value("distlog_move_stuck") == 1
 
         await producer.end(commit=True)
-        assert await typed(client, "topic move t --to 0") == 0
+        assert await run_command(client, "topic move t --to 0") == 0
         assert await values_in(client) == [b"kept", b"open"]
         _, shown = await console.call("GET", "/v1/shards", {}, None)
         assert shown["moves"] == shown["findings"] == []
@@ -211,11 +213,11 @@ async def test_advised_wait_moves_a_slow_job(shards, *, repeats_command, capsys)
         await create(client)
         async with client.queue("t", group="q", dead_letters=None) as jobs:
             job = await anext(jobs)
-            assert await typed(client, "topic move t --to 0") == 1
+            assert await run_command(client, "topic move t --to 0") == 1
             assert "job: pass a longer --wait" in capsys.readouterr().err.splitlines()[-1]
             shards.loop.call_later(45, job.accept)
             if repeats_command:
-                assert await typed(client, "topic move t --to 0 --wait 1m") == 0
+                assert await run_command(client, "topic move t --to 0 --wait 1m") == 0
                 assert "for 60 s. Those with a shorter timeout" in capsys.readouterr().out
             else:
                 assert "shorter timeout can abort" in await listed(client, "--resume --wait 1m")
@@ -229,10 +231,10 @@ async def test_advised_wait_moves_a_slow_job(shards, *, repeats_command, capsys)
 async def test_drain_is_repeatable_and_can_be_undone(shards, *, capsys):
     async with any_client(shards) as client:
         await create(client)
-        assert await typed(client, "shard drain 1 --dry-run") == 0
+        assert await run_command(client, "shard drain 1 --dry-run") == 0
         assert not (await client.list_shards())[1].is_draining
         for _ in range(2):
-            assert await typed(client, "shard drain 1") == 0
+            assert await run_command(client, "shard drain 1") == 0
             assert capsys.readouterr().out.endswith("`distlog shard remove 1`\n")
         assert "ok,draining" in (await shard.list_shards(client, None))[1]
         await client.create_topic("during", partition_count=2, shards="all")
@@ -255,7 +257,7 @@ async def test_drain_lists_the_topics_that_stay(shards, *, capsys, monkeypatch):
     async with any_client(shards) as client:
         await create(client)
         await client.create_topic("pinned", shards=1)
-        assert await typed(client, "shard drain 1") == 1
+        assert await run_command(client, "shard drain 1") == 1
         shown = capsys.readouterr()
         assert "pinned cannot move, because it is tied" in shown.out
         assert "shard 1 still has 1 partition" in shown.err

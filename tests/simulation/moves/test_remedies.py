@@ -11,7 +11,7 @@ from distlog.errors import InvalidRequest
 from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.shards.records import MovePhase
 from tests.simulation.moves import moving
-from tests.simulation.moves.commands import advised, typed
+from tests.simulation.moves.commands import advised, run_command
 from tests.simulation.object_store import tiered
 from tests.simulation.shards.full_disks import REPORT_S
 from tests.simulation.shards.kafka_producer import begun
@@ -30,7 +30,7 @@ TAKES_DEAD = [(TAKES_DEAD_LETTERS, "true")]
 
 async def refusal_of(client, command):
     with pytest.raises(InvalidRequest) as raised:
-        await typed(client, command)
+        await run_command(client, command)
     return str(raised.value)
 
 
@@ -38,7 +38,7 @@ async def follow(client, message):
     """Run all commands that a message advises."""
     assert advised(message)
     for command in advised(message):
-        assert await typed(client, command) == 0
+        assert await run_command(client, command) == 0
 
 
 async def findings(client):
@@ -66,7 +66,7 @@ async def test_exactly_once_worker_is_named_and_resumes(shards):
         assert "group 'billing' will fail" in await warnings_for(client, "bills")
         command = "topic move purchases bills --to 1"
         assert "workers of 'billing'" in await refusal_of(client, command)
-        assert await typed(client, f"{command} --allow-leaving-first-shard") == 0
+        assert await run_command(client, f"{command} --allow-leaving-first-shard") == 0
         with pytest.raises(InvalidRequest, match="move them back") as raised:
             await bill_one(client)
         await follow(client, raised.value)
@@ -93,17 +93,18 @@ async def test_each_leadership_watches_anew(shards):
 async def test_cancelled_drain_is_repeated_or_undone(shards):
     await write(shards, "t", b"a")
     async with any_client(shards) as client:
-        for choice in 1, 0:
+        for command in "shard drain 1 --undo", "shard drain 1":
             with moving.held(MovePhase.COPYING):
                 await client.drain_shard(1)
                 assert await findings(client) == []
                 await moving.cancel(shards)
             (finding,) = await findings(client)
-            assert await typed(client, advised(finding.remedy)[choice]) == 0
+            assert command in advised(finding.remedy)
+            assert await run_command(client, command) == 0
             assert await findings(client) == []
         back = "topic move t --to 1 --allow-leaving-first-shard"
         await follow(client, await refusal_of(client, back))
-        assert await typed(client, back) == 0
+        assert await run_command(client, back) == 0
 
 
 def test_tiered_topic_gets_new_nodes(capsys):
@@ -114,12 +115,13 @@ def test_tiered_topic_gets_new_nodes(capsys):
         await asyncio.sleep(tiered.SETTLE_S)
         assert state_of(shards[1]).partition_by_name(tiered.EVENTS).log.start_offset > 0
         async with any_client(shards, 0) as client:
-            assert await typed(client, "shard drain 1") == 1
+            assert await run_command(client, "shard drain 1") == 1
             shown = capsys.readouterr()
             (removal,) = advised(shown.out)
             parser = CommandParser()
             cluster.add_arguments(parser)
             number = parser.parse_args(removal.split()[1:]).shard
+            # Start the spare node.
             shards[1].unused.clear()
             await shards[1].restart_all()
             await asyncio.sleep(NOTICE_S)
@@ -148,7 +150,7 @@ async def test_jobs_leave_their_dead_letter_topic(shards):
             refusal = await refusal_of(client, command)
             assert remedy in refusal
             await follow(client, refusal)
-        assert await typed(client, command) == 0
+        assert await run_command(client, command) == 0
         assert await drain(client, group="night shift") == [b"a"]
 
 
@@ -166,10 +168,10 @@ async def test_waiting_move_gains_a_topic_after_a_cancel(shards, *, capsys):
         await moving.reach(shards, MovePhase.WAITING)
         problem = moving.status(shards).problem
         assert "also move all of jobs.dead" in problem
-        await typed(client, f"{command} --dry-run")
+        await run_command(client, f"{command} --dry-run")
         assert "leaves out partitions of 'jobs.dead'" in capsys.readouterr().out
-        await typed(client, advised(problem)[-1])
-        assert await typed(client, command) == 0
+        await run_command(client, advised(problem)[-1])
+        assert await run_command(client, command) == 0
         assert (await client.redrive_queue("q")).sent_count == 1
 
 
@@ -177,7 +179,7 @@ async def test_waiting_move_gains_a_topic_after_a_cancel(shards, *, capsys):
 async def test_open_transaction_is_aborted(shards, *, capsys):
     await begun(shards, 2)
     async with any_client(shards) as client:
-        assert await typed(client, "topic move t --to 0") == 1
+        assert await run_command(client, "topic move t --to 0") == 1
         await follow(client, capsys.readouterr().err.splitlines()[-1])
         await moving.finish(shards)
 
@@ -192,7 +194,7 @@ async def test_stale_copy_is_discarded(shards):
     command = "topic move t --to 1 --allow-leaving-first-shard"
     async with any_client(shards, 0) as client:
         await follow(client, await refusal_of(client, command))
-        assert await typed(client, command) == 0
+        assert await run_command(client, command) == 0
         assert await values_in(client) == [b"a"]
 
 
@@ -206,8 +208,8 @@ async def test_full_target_takes_fewer_topics(shards):
     assert "cancel the move, and move fewer" in moving.status(shards).problem
     async with any_client(shards) as client:
         assert "--cancel" in await refusal_of(client, "topic move small --to 0")
-        await typed(client, "shard moves --cancel")
-        assert await typed(client, "topic move small --to 0") == 0
+        await run_command(client, "shard moves --cancel")
+        assert await run_command(client, "topic move small --to 0") == 0
 
 
 @two_shards
@@ -228,8 +230,8 @@ async def test_too_many_producers_move_in_parts(shards, *, monkeypatch, capsys):
     monkeypatch.setattr("distlog.state.moves.handover.has_room", lambda _, rows: len(rows) == 1)
     await write(shards, "t", b"a", partition_count=2)
     async with any_client(shards) as client:
-        assert await typed(client, "topic move t --to 0") == 1
+        assert await run_command(client, "topic move t --to 0") == 1
         assert "cancel the move, and move fewer" in capsys.readouterr().err.splitlines()[-1]
-        await typed(client, "shard moves --cancel")
-        assert await typed(client, "topic move t --to 0 --partitions 0 --allow-split") == 0
-        assert await typed(client, "topic move t --to 0") == 0
+        await run_command(client, "shard moves --cancel")
+        assert await run_command(client, "topic move t --to 0 --partitions 0 --allow-split") == 0
+        assert await run_command(client, "topic move t --to 0") == 0

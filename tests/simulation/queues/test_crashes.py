@@ -32,13 +32,13 @@ async def begin(log, member, offsets):
 
 
 class Worker:
-    """A supervised process with several places.  A job takes its time, and may then crash it."""
+    """A supervised process with concurrent jobs.  A job takes its time, and may then crash it."""
 
-    def __init__(self, log, durations_s, crashing=(), place_count=50):
+    def __init__(self, log, durations_s, crashing=(), concurrency=50):
         self.log = log
         self.durations_s = durations_s
         self.crashing = crashing
-        self.place_count = place_count
+        self.concurrency = concurrency
         self.began = Counter()
         self.done = set()
 
@@ -53,7 +53,7 @@ class Worker:
     async def _live(self, member, now, end_s):
         running = {}
         while now() < end_s:
-            room = self.place_count - len(running)
+            room = self.concurrency - len(running)
             taken = await take(self.log, member, room, wait_s=0) if room else {}
             await begin(self.log, member, taken)
             self.began.update(list(taken))
@@ -178,6 +178,7 @@ async def test_last_retry_survives_a_crash_beside_a_later_take(cluster):
     log = await with_attempts(cluster, 2, attempts=2)
     member = await join(log)
     await settle(log, member, await take(log, member, 1), Action.RETRY)
+    # Each take returns the attempt of each job, by offset.
     assert [await take(log, member) for _ in range(2)] == [{0: 2}, {1: 1}]
     log.queues.leave(member, is_lost=True)
     assert await take(log, await join(log)) == {0: 3}

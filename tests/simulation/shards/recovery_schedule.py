@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from distlog.backup.node_stream import NodeFailed
 from distlog.backup.restore import Target, restore
-from distlog.cluster.shards.contacts import IN_STEP_S
+from distlog.cluster.shards.contacts import IN_SYNC_S
 from distlog.cluster.shards.states import ShardState
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.storage.journal.durability import Durability
@@ -462,7 +462,7 @@ class Schedule:
         ends_s = self._now_s + RUNBOOK_S
         # The controller takes a shard that has just come back from old disks for a copy at first.
         healthy_count = 0
-        while healthy_count <= IN_STEP_S + 1 and not self._model.violations:
+        while healthy_count <= IN_SYNC_S + 1 and not self._model.violations:
             await asyncio.sleep(1)
             try:
                 seen = await self._take_a_step()

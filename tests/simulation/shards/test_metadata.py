@@ -102,11 +102,11 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
         await log.admin.delete_topic("old")
     report = log.shards.reports()[1]
     assert report.is_log_full
-    assert report.lacks_rights
+    assert report.has_stale_acls
     assert report.metadata_lag <= 10
 
     await shards.restart_all()
-    await shards.wait_until(lambda: not log.shards.reports()[1].lacks_rights, "the image")
+    await shards.wait_until(lambda: not log.shards.reports()[1].has_stale_acls, "the image")
     other = await wait_for_leader(shards[1])
     assert other.users.find("jane") is None
     assert other.reads.partition_counts() == log.reads.partition_counts()

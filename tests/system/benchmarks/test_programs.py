@@ -165,7 +165,8 @@ def test_mirror_is_measured_without_kafka(bench: Bench, monkeypatch: pytest.Monk
 
 
 def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quotas, "LOADS", dict([*quotas.LOADS.items()][2:4]))
+    names = "librdkafka, single records", "librdkafka, compressed batches"
+    monkeypatch.setattr(quotas, "LOADS", {name: quotas.LOADS[name] for name in names})
     assert [each.unit for each in quotas.request_time(bench)] == ["%"] * 4
 
 

@@ -55,7 +55,7 @@ async def test_token_logs_in() -> None:
         clock = StoppedClock(NOW_S * 1000)
         tokens = tokens_of(clock)
         logins = Logins(
-            node.log.users, None, bytes, tokens=tokens, takes_open_passwords=True, clock=clock
+            node.log.users, None, bytes, tokens=tokens, allows_plaintext_passwords=True, clock=clock
         )
         node.put_rules([Permission("oidc:alice", "default", "consume")])
         authorizer = Authorizer()

@@ -59,7 +59,11 @@ def having(rules: Sequence[Rule], *names: str) -> Step:
         (having([ROOT, RoleMembership("alice", "root")], "alice"), {}, False),
         (having([Permission("*", "cluster:*", "administer")]), {}, False),
         (having([ROOT], "root"), {"is_encrypted": False}, True),
-        (having([ROOT], "root"), {"is_encrypted": False, "takes_open_passwords": True}, False),
+        (
+            having([ROOT], "root"),
+            {"is_encrypted": False, "allows_plaintext_passwords": True},
+            False,
+        ),
         (lambda authorizer, node: None, {}, False),
     ],
 )

@@ -63,7 +63,7 @@ def run(story) -> None:
             clock = StoppedClock(NOW_S * 1000)
             authorizer = Authorizer()
             await follow_policy(node.log.policy, authorizer, is_strict=True)
-            settings = {"takes_open_passwords": True, "refusal_delay_s": 0, "clock": clock}
+            settings = {"allows_plaintext_passwords": True, "refusal_delay_s": 0, "clock": clock}
             logins = Logins(node.log.users, None, bytes, tokens=tokens_of(clock), **settings)
             gate = Gate(authorizer, RecordedAudit(), bytes, logins=logins)
             place = {"host": "127.0.0.1", "port": 0, "insecure": False, "limits": ONE_SERVER}

@@ -33,7 +33,7 @@ class RelaySettings:
     node_id: str
     is_on: bool = True
     needs_certificates: bool = False
-    takes_open_passwords: bool = False
+    allows_plaintext_passwords: bool = False
     # A digest of each authority whose clients the node admits.
     authorities: frozenset[str] = frozenset()
     # Tells whether one of these has signed a client's chain.  None unless the node has dropped an
@@ -50,7 +50,9 @@ class RelaySettings:
     def vouch(self, auth_context: AuthContext, metadata: PackedMetadata) -> dict[str, list[bytes]]:
         """At the entry, return the client's properties for the target.  Raises NotRelayed."""
         has_login = any(name == login.NAME for name, _ in metadata)
-        if has_login and not (self.takes_open_passwords or subject.is_encrypted(auth_context)):
+        if has_login and not (
+            self.allows_plaintext_passwords or subject.is_encrypted(auth_context)
+        ):
             raise NotRelayed(
                 f"{self.node_id} has no TLS, and passes a login on only with --insecure-passwords"
             )

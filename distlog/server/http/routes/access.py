@@ -59,6 +59,7 @@ class AccessRoutes:
                 is_topic = topic not in (ANY, CLUSTER)
                 if is_topic and authorizer.is_allowed(subject, Action.CREATE, topic, groups):
                     return True
+                # A policy can name many topics, and their checks must not block the event loop.
                 await asyncio.sleep(0)
         return False
 

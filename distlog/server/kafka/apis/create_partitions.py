@@ -61,7 +61,7 @@ async def create_partitions(
 
 
 def _check_spreading(context: KafkaContext, topic: str, shards: tuple[int, ...]) -> None:
-    """Refuse to spread a topic of one shard by accident, because some programs then lose it."""
+    """Refuse to spread a topic over several shards, unless its placement asks for that."""
     reads = context.log.reads
     present = set(reads.placement(topic))
     is_wanted = len(present) > 1 or reads.settings(topic).configs.get(PLACEMENT)

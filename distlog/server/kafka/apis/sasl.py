@@ -61,7 +61,7 @@ async def handshake(
     logins = context.gate.logins
     known: list[str] = []
     if logins is not None:
-        is_safe = caller.is_encrypted or logins.takes_open_passwords
+        is_safe = caller.is_encrypted or logins.allows_plaintext_passwords
         known = [PLAIN, *SCRAM] if is_safe else list(SCRAM)
         if is_safe and logins.tokens:
             known.append(OAUTHBEARER)

@@ -22,44 +22,46 @@ from tests.support.commands import distlog, parsed
 from tests.support.fake_cluster import FakeCluster
 
 
-async def said(cluster: FakeCluster, capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
+async def output_of(
+    cluster: FakeCluster, capsys: pytest.CaptureFixture[str], *arguments: str
+) -> str:
     """Run an action; return what it printed."""
     server = ("--server", ",".join(cluster.addresses))
     await topic.act(parsed(topic, None, *arguments, *server))
     return capsys.readouterr().out
 
 
-async def said_json(
-    cluster: FakeCluster, capsys: pytest.CaptureFixture[str], *arguments: str
-) -> Any:
-    return json.loads(await said(cluster, capsys, *arguments, "--json"))
+async def json_of(cluster: FakeCluster, capsys: pytest.CaptureFixture[str], *arguments: str) -> Any:
+    return json.loads(await output_of(cluster, capsys, *arguments, "--json"))
 
 
 async def test_topic_lifecycle(capsys: pytest.CaptureFixture[str]) -> None:
     async with FakeCluster() as cluster:
         options = ("--segment-size", "1MiB", "--retention-age", "7d")
-        created = await said(cluster, capsys, "create", "orders", *options)
+        created = await output_of(cluster, capsys, "create", "orders", *options)
         assert created == "created orders; it keeps 7d\n"
         request = cluster.topics["orders"].created
         assert (request.segment_size_max, request.segment_record_count_max) == (1 << 20, 0)
         assert (request.retention_size, request.retention_age_ms) == (0, 604_800_000)
-        configured = await said(cluster, capsys, "configure", "orders", "--retention-size", "1GiB")
+        configured = await output_of(
+            cluster, capsys, "configure", "orders", "--retention-size", "1GiB"
+        )
         assert configured == "configured orders; it keeps 1.0 GiB, 7d\n"
-        configured = await said(
+        configured = await output_of(
             cluster, capsys, "configure", "orders", "--retention-age", "forever"
         )
         assert configured == "configured orders; it keeps 1.0 GiB\n"
         options = ("--record-size-max", "2MiB", "--segment-size", "4KiB")
-        await said(cluster, capsys, "configure", "orders", *options)
-        described = await said(cluster, capsys, "describe", "orders")
+        await output_of(cluster, capsys, "configure", "orders", *options)
+        described = await output_of(cluster, capsys, "describe", "orders")
         assert "segments:       4.0 KiB or 1048576 records" in described
         assert "largest record: 2.0 MiB" in described
-        await said(cluster, capsys, "configure", "orders", "--record-size-max", "usual")
-        assert "largest record" not in await said(cluster, capsys, "describe", "orders")
+        await output_of(cluster, capsys, "configure", "orders", "--record-size-max", "usual")
+        assert "largest record" not in await output_of(cluster, capsys, "describe", "orders")
         cluster.fill([b"a", b"b", b"c"], "orders")
-        trimmed = await said(cluster, capsys, "trim", "orders", "--before", "2")
+        trimmed = await output_of(cluster, capsys, "trim", "orders", "--before", "2")
         assert trimmed == "orders now begins at offset 2\n"
-        deleted = await said(cluster, capsys, "delete", "orders", "--yes")
+        deleted = await output_of(cluster, capsys, "delete", "orders", "--yes")
         assert deleted == "deleted orders\n"
         assert list(cluster.topics) == ["default"]
 
@@ -68,14 +70,14 @@ async def test_list_and_describe_are_human_readable(capsys: pytest.CaptureFixtur
     async with FakeCluster() as cluster:
         cluster.fill([b"x" * 1016, b"y" * 1016])
         cluster.topics["default"].start_offset = 1
-        await said(cluster, capsys, "create", "few", "--retention-size", "3KiB")
-        listed = await said(cluster, capsys, "list")
+        await output_of(cluster, capsys, "create", "few", "--retention-size", "3KiB")
+        listed = await output_of(cluster, capsys, "list")
         assert listed.splitlines() == [
             "TOPIC    START OFFSET  HIGH WATERMARK  SIZE     LAST RECORD               KEEPS",
             "default  1             2               2.0 KiB  2023-11-14T22:13:20.000Z  everything",
             "few      0             0               0 B      -                         3.0 KiB",
         ]
-        described = await said(cluster, capsys, "describe")
+        described = await output_of(cluster, capsys, "describe")
         assert described.splitlines() == [
             "topic:          default",
             "id:             1",
@@ -90,7 +92,7 @@ async def test_list_and_describe_are_human_readable(capsys: pytest.CaptureFixtur
 
 async def test_json_has_numbers_and_null_for_unlimited(capsys: pytest.CaptureFixture[str]) -> None:
     async with FakeCluster() as cluster:
-        created = await said_json(cluster, capsys, "create", "orders", "--retention-size", "64KiB")
+        created = await json_of(cluster, capsys, "create", "orders", "--retention-size", "64KiB")
         assert created == {
             "name": "orders",
             "topic_id": 2,
@@ -106,14 +108,14 @@ async def test_json_has_numbers_and_null_for_unlimited(capsys: pytest.CaptureFix
             "cleanup_policy": "delete",
             "configs": {},
         }
-        assert await said_json(cluster, capsys, "describe", "orders") == created
-        listed = await said_json(cluster, capsys, "list")
+        assert await json_of(cluster, capsys, "describe", "orders") == created
+        listed = await json_of(cluster, capsys, "list")
         assert [each["name"] for each in listed["topics"]] == ["default", "orders"]
         assert listed["topics"][1] == created
         cluster.fill([b"a"], "orders")
-        trimmed = await said_json(cluster, capsys, "trim", "orders", "--before", "end")
+        trimmed = await json_of(cluster, capsys, "trim", "orders", "--before", "end")
         assert trimmed == {"name": "orders", "start_offset": 1}
-        deleted = await said_json(cluster, capsys, "delete", "orders", "--yes")
+        deleted = await json_of(cluster, capsys, "delete", "orders", "--yes")
         assert deleted == {"name": "orders", "deleted": True}
 
 
@@ -127,20 +129,20 @@ async def test_trim_takes_offset_end_or_time(
     async with FakeCluster() as cluster:
         cluster.fill([b"a", b"b", b"c"])
         cluster.interval_ms = 10_000
-        await said(cluster, capsys, "trim", "default", "--before", before)
+        await output_of(cluster, capsys, "trim", "default", "--before", before)
         assert cluster.topics["default"].start_offset == start_offset
 
 
 async def test_cluster_errors_are_passed_on(capsys: pytest.CaptureFixture[str]) -> None:
     async with FakeCluster() as cluster:
         with pytest.raises(TopicExists):
-            await said(cluster, capsys, "create", "default")
+            await output_of(cluster, capsys, "create", "default")
         with pytest.raises(TopicNotFound):
-            await said(cluster, capsys, "describe", "orders")
+            await output_of(cluster, capsys, "describe", "orders")
         with pytest.raises(TopicNotFound):
-            await said(cluster, capsys, "delete", "orders", "--yes")
+            await output_of(cluster, capsys, "delete", "orders", "--yes")
         with pytest.raises(OffsetOutOfRange):
-            await said(cluster, capsys, "trim", "default", "--before", "1")
+            await output_of(cluster, capsys, "trim", "default", "--before", "1")
 
 
 @pytest.mark.parametrize(
@@ -184,16 +186,16 @@ class Terminal(io.StringIO):
 
 
 @pytest.mark.parametrize(
-    ("typed", "is_meant"),
+    ("typed", "is_confirmed"),
     [("orders\n", True), ("order\n", False), ("y\n", False), ("", False)],
 )
 def test_delete_asks_for_topic_name(
-    typed: str, is_meant: bool, monkeypatch: pytest.MonkeyPatch
+    typed: str, is_confirmed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shown = Terminal()
     monkeypatch.setattr("sys.stdin", Terminal(typed))
     monkeypatch.setattr("sys.stderr", shown)
-    assert topic.is_meant("orders") is is_meant
+    assert topic.confirm_deletion("orders") is is_confirmed
     assert shown.getvalue() == (
         "This deletes 'orders' with all its records. Type its name to continue:\n"
     )
@@ -202,7 +204,7 @@ def test_delete_asks_for_topic_name(
 def test_delete_without_terminal_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("orders\n"))
     with pytest.raises(ConfigurationInvalid, match="give --yes"):
-        topic.is_meant("orders")
+        topic.confirm_deletion("orders")
 
 
 def test_unconfirmed_delete_sends_nothing(
@@ -220,16 +222,16 @@ def test_unconfirmed_delete_sends_nothing(
 
 async def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
     async with FakeCluster() as cluster:
-        created = await said(cluster, capsys, "create", "orders", "--partitions", "2")
+        created = await output_of(cluster, capsys, "create", "orders", "--partitions", "2")
         assert created == "created orders; it has 2 partitions and keeps everything\n"
-        grown = await said(cluster, capsys, "configure", "orders", "--partitions", "3")
+        grown = await output_of(cluster, capsys, "configure", "orders", "--partitions", "3")
         assert grown == "configured orders; it has 3 partitions and keeps everything\n"
         # Repeating the command is harmless.
-        assert await said(cluster, capsys, "configure", "orders", "--partitions", "3") == grown
+        assert await output_of(cluster, capsys, "configure", "orders", "--partitions", "3") == grown
         with pytest.raises(InvalidRequest, match="orders has 3, and the number can only grow"):
-            await said(cluster, capsys, "configure", "orders", "--partitions", "2")
+            await output_of(cluster, capsys, "configure", "orders", "--partitions", "2")
         cluster.fill([b"x" * 1016, b"y" * 1016], "orders", 2)
-        assert (await said(cluster, capsys, "list")).splitlines() == [
+        assert (await output_of(cluster, capsys, "list")).splitlines() == [
             "TOPIC    PARTITIONS  START OFFSET  HIGH WATERMARK  SIZE     LAST "
             "RECORD               KEEPS",
             "default  1           0             0               0 B      "
@@ -237,7 +239,7 @@ async def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str])
             "orders   3           -             -               2.0 KiB  "
             "2023-11-14T22:13:20.000Z  everything",
         ]
-        assert (await said(cluster, capsys, "describe", "orders")).splitlines() == [
+        assert (await output_of(cluster, capsys, "describe", "orders")).splitlines() == [
             "topic:          orders",
             "id:             2",
             "partitions:     3",
@@ -252,7 +254,7 @@ async def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str])
             "1          0             0               0 B      -",
             "2          0             2               2.0 KiB  2023-11-14T22:13:20.000Z",
         ]
-        described = await said_json(cluster, capsys, "describe", "orders")
+        described = await json_of(cluster, capsys, "describe", "orders")
         assert described["record_count"] == 2
         assert described["last_timestamp_ms"] == 1_700_000_000_000
         assert described["partitions"][2] == {
@@ -266,24 +268,24 @@ async def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str])
 
 async def test_trim_covers_all_partitions_or_one(capsys: pytest.CaptureFixture[str]) -> None:
     async with FakeCluster() as cluster:
-        await said(cluster, capsys, "create", "orders", "--partitions", "2")
+        await output_of(cluster, capsys, "create", "orders", "--partitions", "2")
         for partition in 0, 1:
             cluster.fill([b"a"] * (3 + partition), "orders", partition)
         trim = ("trim", "orders", "--before")
         with pytest.raises(InvalidRequest, match="--before: orders has 2 partitions"):
-            await said(cluster, capsys, *trim, "1")
+            await output_of(cluster, capsys, *trim, "1")
         with pytest.raises(PartitionNotFound):
-            await said(cluster, capsys, *trim, "1", "--partition", "2")
-        trimmed = await said(cluster, capsys, *trim, "1", "--partition", "1")
+            await output_of(cluster, capsys, *trim, "1", "--partition", "2")
+        trimmed = await output_of(cluster, capsys, *trim, "1", "--partition", "1")
         assert trimmed == "partition 1 of orders now begins at offset 1\n"
-        assert await said_json(cluster, capsys, *trim, "end") == {
+        assert await json_of(cluster, capsys, *trim, "end") == {
             "name": "orders",
             "partitions": [
                 {"partition": 0, "start_offset": 3},
                 {"partition": 1, "start_offset": 4},
             ],
         }
-        await said(cluster, capsys, *trim, "2023-11-14T22:13:25Z")
+        await output_of(cluster, capsys, *trim, "2023-11-14T22:13:25Z")
 
 
 # --- As a process ---

@@ -47,16 +47,18 @@ class Monitored:
 
     def __init__(self, cluster: NodeCluster | SimulatedCluster, name: str) -> None:
         self.name = name
-        self.place = cluster[name]
+        self.machine = cluster[name]
         self.log = LogMemory()
         gate = Gate(Authorizer.open_to_all(), NoAudit(), Random(1).randbytes)
-        self.health = Health(self.place.log, OpenStreams(1))
+        self.health = Health(self.machine.log, OpenStreams(1))
         # The gRPC and HTTP health responses seen in each state.
         self.seen: dict[str, set[tuple[str, ...]]] = {}
-        calls = Calls(Random(1).randbytes, cluster.loop.time, gate, self.place.log.policy.catch_up)
+        calls = Calls(
+            Random(1).randbytes, cluster.loop.time, gate, self.machine.log.policy.catch_up
+        )
         self.served = Served(calls, ServerLimits())
         self.monitor = Monitor(
-            ProcessFacts(self.place.node, VirtualClock(cluster.loop), self.log),
+            ProcessFacts(self.machine.node, VirtualClock(cluster.loop), self.log),
             self.served,
             with_process=False,
         )

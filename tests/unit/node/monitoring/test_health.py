@@ -26,7 +26,7 @@ MIB = 1 << 20
 
 
 def leader_of(nodes: dict[str, Monitored]) -> Monitored:
-    (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
+    (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     return leader
 
 
@@ -49,23 +49,25 @@ async def following(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
 async def full_disk(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
-    node.place.disk.capacity = node.place.disk.used
-    node.place.node.reserve.give_up(1)
+    node.machine.disk.capacity = node.machine.disk.used
+    node.machine.node.reserve.give_up(1)
     assert node.readyz() == (200, "ready: following: it takes no writes: its disk is full")
     assert node.livez() == ALIVE
     assert node.value("distlog_storage_full") == 1
-    node.place.disk.capacity = None
+    node.machine.disk.capacity = None
     await cluster.loop.until(lambda: node.readyz() == (200, "ready: following"))
 
 
 async def slow_sync(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     await following(cluster, nodes)
     for node in nodes.values():
-        node.place.disk_delay_s = 8.0
-    appended = leader_of(nodes).place.log.writes.propose_append(DEFAULT, Block.from_records([b"a"]))
+        node.machine.disk_delay_s = 8.0
+    appended = leader_of(nodes).machine.log.writes.propose_append(
+        DEFAULT, Block.from_records([b"a"])
+    )
     await cluster.loop.pass_time(6.5)
     for node in nodes.values():
-        node.place.disk_delay_s = 0.001
+        node.machine.disk_delay_s = 0.001
         status, words = node.readyz()
         assert status == 200
         assert words.endswith(": a sync of its journal has waited for 6 s")
@@ -76,10 +78,10 @@ async def left_behind(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None
     leader = leader_of(nodes)
     (node, *_) = others(nodes, leader)
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
-    node.place.disk_delay_s = 8.0
-    await leader.place.log.writes.propose_append(DEFAULT, Block.from_records([b"a"]))
+    node.machine.disk_delay_s = 8.0
+    await leader.machine.log.writes.propose_append(DEFAULT, Block.from_records([b"a"]))
     await cluster.loop.pass_time(6.5)
-    node.place.disk_delay_s = 0.001
+    node.machine.disk_delay_s = 0.001
     problem = "a sync of its journal has waited for 6 s, and the others commit without it"
     assert node.readyz() == (503, f"not ready: recovering: {problem}")
     assert node.livez() == ALIVE
@@ -87,10 +89,11 @@ async def left_behind(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None
     await cluster.loop.until(lambda: node.readyz() == (200, "ready: following"))
 
 
-async def forming(cluster: NodeCluster, _: dict[str, Monitored]) -> None:
+async def forming(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     first, *missing = cluster.places
     await cluster.start_one(cluster[first])
     node = Monitored(cluster, first)
+    nodes[first] = node
     waiting = f"not ready: forming: the cluster is not formed yet: waiting for {', '.join(missing)}"
     assert node.readyz() == (503, waiting)
     assert node.livez() == ALIVE
@@ -117,13 +120,14 @@ async def leaderless(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
 async def recovering(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (away, *_) = others(nodes, leader_of(nodes))
     await cluster.loop.until(lambda: away.readyz()[0] == 200)
-    await away.place.node.stop()
+    await away.machine.node.stop()
     for _ in range(40):
-        await leader_of(nodes).place.log.writes.propose_append(
+        await leader_of(nodes).machine.log.writes.propose_append(
             DEFAULT, Block.from_records([b"x" * MIB])
         )
-    await cluster.start_one(away.place)
+    await cluster.start_one(away.machine)
     again = Monitored(cluster, away.name)
+    nodes[away.name] = again
     assert again.readyz()[0] == 503
     await cluster.loop.until(lambda: "recovering" in again.readyz()[1])
     _, words = again.readyz()
@@ -133,16 +137,16 @@ async def recovering(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     assert int(found[2]) == again.value("distlog_recovery_target_index")
     assert again.livez() == ALIVE
     await cluster.loop.until(lambda: again.readyz() == (200, "ready: following"))
-    assert again.place.replica.raft.last_applied >= int(found[2])
+    assert again.machine.replica.raft.last_applied >= int(found[2])
 
 
 async def copying(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     copy = CopyStatus("n9", 70, 8 * MIB, 2 * MIB, MIB, "")
-    node.place.node.files.status = lambda: {"copy": copy}
+    node.machine.node.files.status = lambda: {"copy": copy}
     assert node.readyz() == (503, "not ready: copying: 2.0 of 8.0 MiB are copied from n9")
     # The moment between the two states.
-    node.place.log.detach("this node replaces its state by a copied checkpoint")
+    node.machine.log.detach("this node replaces its state by a copied checkpoint")
     assert node.readyz() == (
         503,
         "not ready: copying: this node replaces its state by a copied checkpoint",
@@ -154,40 +158,41 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     limits = SegmentLimits(store_size_max=4096, row_count_max=16)
     for name in ("one", "two"):
-        await leader_of(nodes).place.log.admin.create_topic(name, limits)
+        await leader_of(nodes).machine.log.admin.create_topic(name, limits)
     await cluster.loop.until(lambda: node.value("distlog_topics") == 3)
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
-    await node.place.node.stop()
+    await node.machine.node.stop()
     # Its disk takes its time.
-    node.place.disk_delay_s = 3.0
-    begun = asyncio.ensure_future(cluster.start_one(node.place))
+    node.machine.disk_delay_s = 3.0
+    begun = asyncio.ensure_future(cluster.start_one(node.machine))
     await cluster.loop.pass_time(1.0)
     assert not begun.done()
     again = Monitored(cluster, node.name)
+    nodes[node.name] = again
     assert again.readyz() == (503, "not ready: starting: the node opens its files")
     assert again.livez() == ALIVE
     with pytest.raises(NoLeader, match="the node opens its files"):
-        await again.place.log.reads.read(DEFAULT, 0, size_max=1)
+        await again.machine.log.reads.read(DEFAULT, 0, size_max=1)
     shown = []
-    tell = again.place.node._report_opening
+    tell = again.machine.node._report_opening
 
     def noted(words: str) -> None:
         tell(words)
         shown.append(again.readyz()[1])
 
-    again.place.node._report_opening = noted  # type: ignore[method-assign]
+    again.machine.node._report_opening = noted  # type: ignore[method-assign]
     await begun
     progress = [f"not ready: starting: {number} of 3 partitions are opened" for number in range(3)]
     assert [each for each in shown if "partitions" in each] == progress
     assert "starting" not in again.readyz()[1]
-    again.place.disk_delay_s = 0.001
+    again.machine.disk_delay_s = 0.001
     await cluster.loop.until(lambda: again.readyz()[0] == 200)
 
 
 async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     # This is the view of a removed node that has received its removal entry.
-    group = node.place.replica
+    group = node.machine.replica
     before = group.configuration
     identity = (node.name, before.directory_of(node.name))
     voters = {name: each for name, each in before.voters.items() if name != node.name}
@@ -203,19 +208,19 @@ async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
 
 async def stopping(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     node = leader_of(nodes)
-    node.place.log.refuse_new()
+    node.machine.log.refuse_new()
     assert node.readyz() == (503, "not ready: stopping: this node stops")
     assert node.livez() == ALIVE
 
 
 async def failed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     node = leader_of(nodes)
-    node.place.node._fail(DiskFailed(path="p", operation="sync", problem="an I/O error"))
+    node.machine.node._fail(DiskFailed(path="p", operation="sync", problem="an I/O error"))
     for status, words in (node.livez(), node.readyz()):
         assert status == 503
         assert "this node stops because of an error" in words
         assert "an I/O error" in words
-    node.place.node.failed.exception()
+    node.machine.node.failed.exception()
 
 
 ROWS: dict[str, Callable[[NodeCluster, dict[str, Monitored]], Awaitable[None]]] = {
@@ -247,29 +252,30 @@ def table() -> dict[str, tuple[str, ...]]:
 
 @pytest.mark.parametrize("row", ROWS)
 @pytest.mark.slow
-def test_health_matches_docs_in_every_state(row: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    made: list[Monitored] = []
-    made_as_ever = Monitored.__init__
+def test_health_matches_docs_in_every_state(row: str) -> None:
+    """Compare the answers of the probes in one state with that state's row in the manual."""
+    observed: set[Monitored] = set()
 
-    def noted(self: Monitored, *arguments: Any) -> None:
-        made_as_ever(self, *arguments)
-        made.append(self)
+    async def scenario(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+        observed.update(nodes.values())
+        await ROWS[row](cluster, nodes)
+        # A scenario puts each node that it starts into `nodes`.
+        observed.update(nodes.values())
 
-    monkeypatch.setattr(Monitored, "__init__", noted)
-    monitored(ROWS[row], formed=row != "forming")
-    told: set[tuple[str, ...]] = set()
-    for node in made:
+    monitored(scenario, formed=row != "forming")
+    answers: set[tuple[str, ...]] = set()
+    for node in observed:
         for state in row.partition(", with")[0].split(" or "):
-            told |= node.seen.get(state, set())
+            answers |= node.seen.get(state, set())
     if row == "failed":
         # The node keeps its previous state, and its process ends at once.
-        told = set().union(*(each for node in made for each in node.seen.values()))
-        assert {each[:2] for each in told} == {table()[row][:2]}
+        answers = set().union(*(each for node in observed for each in node.seen.values()))
+        assert {each[:2] for each in answers} == {table()[row][:2]}
     elif ", with" in row:
         # A leader keeps leading for a moment.
-        assert {each[:4] for each in told} == {table()[row][:4]}
+        assert {each[:4] for each in answers} == {table()[row][:4]}
     else:
-        assert told == {table()[row]}
+        assert answers == {table()[row]}
 
 
 def test_each_state_has_a_row_and_a_test() -> None:
@@ -294,7 +300,7 @@ async def test_descriptor_shortage_is_not_a_full_disk(
 ) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
-    reserve: Any = node.place.node.reserve
+    reserve: Any = node.machine.node.reserve
     reserve.spares = NoSpares()
     reserve.refresh()
     words = "it takes no writes: no file can be opened, raise its limit"
@@ -312,7 +318,7 @@ async def test_new_leader_reports_apply_progress(
 ) -> None:
     leader = leader_of(nodes)
     assert leader.readyz() == (200, "ready: leading")
-    raft = leader.place.replica.raft
+    raft = leader.machine.replica.raft
     applied = raft.last_applied
     # The leader has committed entries that it has not applied.
     raft.last_applied = 0

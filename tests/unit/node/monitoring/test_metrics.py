@@ -92,10 +92,10 @@ async def test_each_node_in_process_has_own_metrics(
 ) -> None:
     await cluster.append(100, 2000, 30000)
     await cluster.loop.pass_time(1.0)
-    (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
-    await leader.place.log.reads.read(DEFAULT, 0, size_max=1 << 20)
-    await leader.place.log.groups.offsets.commit("workers", [NewOffset("default", 0, 1)])
-    await leader.place.log.queue_admin.configure("mail", {})
+    (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
+    await leader.machine.log.reads.read(DEFAULT, 0, size_max=1 << 20)
+    await leader.machine.log.groups.offsets.commit("workers", [NewOffset("default", 0, 1)])
+    await leader.machine.log.queue_admin.configure("mail", {})
     leader.served.calls.ended["log.v1.Log.Produce"] = ended()
     leader.served.answered["log.v1.Log.ProduceBatch"] = ended()
     leader.served.calls.refused["NOT_LEADER"] += 1
@@ -132,7 +132,7 @@ async def test_each_node_in_process_has_own_metrics(
 async def test_clock_jump_shows_only_on_its_node(
     cluster: NodeCluster, nodes: dict[str, Monitored]
 ) -> None:
-    clock: Any = nodes["n2"].place.log.clock._clock
+    clock: Any = nodes["n2"].machine.log.clock._clock
     clock.wall_start_ms += 7_200_000
     await cluster.loop.pass_time(1.0)
     for name, node in nodes.items():
@@ -159,8 +159,8 @@ def test_excess_topics_are_summed_without_label() -> None:
     more = 7
 
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
-        (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
-        log = leader.place.log
+        (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
+        log = leader.machine.log
         limits = SegmentLimits(store_size_max=4096, row_count_max=16)
         # `default` is the oldest topic.
         names = [f"t{number}" for number in range(TOPIC_COUNT_MAX - 1 + more)]
@@ -219,9 +219,9 @@ def test_many_topics_are_scanned_over_scrapes() -> None:
 async def test_lost_follower_shows_lag_and_disconnect(
     cluster: NodeCluster, nodes: dict[str, Monitored]
 ) -> None:
-    (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
+    (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     lost, stays = [node for node in nodes.values() if node is not leader]
-    lost.place.node.abandon()
+    lost.machine.node.abandon()
     for _ in range(5):
         await cluster.append(10)
         await cluster.loop.pass_time(0.1)

@@ -21,7 +21,7 @@ async def test_any_node_shows_cluster_and_own_state(
     await cluster.loop.until(lambda: all(node.readyz()[0] == 200 for node in nodes.values()))
     uptime_s = {name: node.status()["uptime_s"] for name, node in nodes.items()}
     await cluster.loop.pass_time(2.0)
-    (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
+    (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     for name, node in nodes.items():
         leads = node is leader
         node.log.emit(
@@ -55,8 +55,8 @@ async def test_any_node_shows_cluster_and_own_state(
 async def test_status_and_metrics_add_up_partitions(
     cluster: NodeCluster, nodes: dict[str, Monitored]
 ) -> None:
-    (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
-    log = leader.place.log
+    (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
+    log = leader.machine.log
     await log.admin.create_topic("jobs", SegmentLimits(), partition_count=3)
     for number in 1, 2:
         await log.writes.propose_append(

@@ -98,9 +98,9 @@ def test_reachable_node_warns_of_missing_policy(
         worker.close()
 
     on_node(run)
-    said = [record.getMessage() for record in caplog.records]
-    assert len(said) == is_reachable
-    assert all("distlog acl add" in each for each in said)
+    warnings = [record.getMessage() for record in caplog.records]
+    assert len(warnings) == (1 if is_reachable else 0)
+    assert all("distlog acl add" in each for each in warnings)
 
 
 def certificate(*names: str, unit: str = "") -> bytes:
@@ -111,34 +111,34 @@ def certificate(*names: str, unit: str = "") -> bytes:
     return authority.sign(names[0], hosts, [CLIENT], now, authority.end, unit).certificate
 
 
-def of_distlog() -> bytes:
+def node_certificate() -> bytes:
     now = datetime.now(UTC)
     authority = Authority.new("ca", now, now + timedelta(days=1))
     return authority.node("n1", ["localhost"], now, authority.end).certificate
 
 
 @pytest.mark.parametrize(
-    ("name", "shown", "is_node"),
+    ("name", "pem", "is_node"),
     [
-        ("URI:distlog://node/{node}", of_distlog(), True),
+        ("URI:distlog://node/{node}", node_certificate(), True),
         ("URI:distlog://node/{node}", certificate("distlog://node/n1"), False),
         ("CN:node-{node}", certificate("node-n1", "localhost"), True),
         ("CN:{node}", certificate("alice", "n1"), False),
         ("DNS:{node}.log.example", certificate("x", "localhost", "n1.log.example"), True),
         ("OU:{node}", certificate("x", unit="n1"), True),
         ("OU:nodes", certificate("n1", unit="nodes"), False),
-        ("any", of_distlog(), False),
-        ("", of_distlog(), False),
+        ("any", node_certificate(), False),
+        ("", node_certificate(), False),
     ],
 )
 def test_node_is_identified_by_certificate(
-    tmp_path: Path, name: str, shown: bytes, is_node: bool
+    tmp_path: Path, name: str, pem: bytes, is_node: bool
 ) -> None:
     """As on the peer port, a name of this kind counts at any position, and similar names do not."""
 
     def body(authorization: Authorization, node: OneNode) -> None:
-        assert authorization.gate.is_node(shown, "n1") is is_node
-        assert not authorization.gate.is_node(shown, "n2")
-        assert not authorization.gate.is_node(shown, "")
+        assert authorization.gate.is_node(pem, "n1") is is_node
+        assert not authorization.gate.is_node(pem, "n2")
+        assert not authorization.gate.is_node(pem, "")
 
     authorized(tmp_path, AuthorizationSettings(node_name=name), body)

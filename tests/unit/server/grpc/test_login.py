@@ -52,7 +52,7 @@ class Guarded:
 
 @asynccontextmanager
 async def guarded(
-    node: OneNode, *, is_encrypted: bool = True, takes_open_passwords: bool = False
+    node: OneNode, *, is_encrypted: bool = True, allows_plaintext_passwords: bool = False
 ) -> AsyncIterator[Guarded]:
     """Serve a log from which alice may read orders.  Clients present no certificate."""
     audit = RecordedAudit()
@@ -67,7 +67,7 @@ async def guarded(
         node.log.users,
         worker,
         lambda size: bytes(range(size)),
-        takes_open_passwords=takes_open_passwords,
+        allows_plaintext_passwords=allows_plaintext_passwords,
         refusal_delay_s=0.0,
     )
     issued = AUTHORITY.node("n1", ["localhost"], NOW, END)
@@ -175,7 +175,7 @@ def test_plaintext_password_needs_both_ends_opt_in() -> None:
             assert (await client.read(0, topic="orders")).value == b"one"
 
     run(refused, is_encrypted=False)
-    run(accepted, is_encrypted=False, takes_open_passwords=True)
+    run(accepted, is_encrypted=False, allows_plaintext_passwords=True)
 
 
 @pytest.mark.parametrize("value", ["Basic", "Basic !", "Basic /w==", "Bearer x", "Basic YWxpY2U="])

@@ -105,7 +105,7 @@ def serve(body: Callable[[Console], Awaitable[None]]) -> None:
         await follow_policy(node.log.policy, authorizer, is_strict=True)
         worker: Any = Worker()
         worker.close = lambda: None
-        logins = Logins(node.log.users, worker, random_bytes, takes_open_passwords=True)
+        logins = Logins(node.log.users, worker, random_bytes, allows_plaintext_passwords=True)
         gate = Gate(authorizer, NoAudit(), random_bytes, logins=logins)
         services = Services(
             node.log, random_bytes=random_bytes, now=SystemClock().monotonic, gate=gate

@@ -51,7 +51,7 @@ async def guarded(
     node: OneNode,
     directory: Path | None,
     *,
-    takes_open_passwords: bool = False,
+    allows_plaintext_passwords: bool = False,
     limits: KafkaLimits | None = None,
 ) -> AsyncIterator[Guarded]:
     """Serve a log in which alice may read orders.
@@ -70,7 +70,7 @@ async def guarded(
         node.log.users,
         worker,
         lambda size: bytes(range(size)),
-        takes_open_passwords=takes_open_passwords,
+        allows_plaintext_passwords=allows_plaintext_passwords,
         refusal_delay_s=0.0,
     )
     gate = Gate(authorizer, audit, lambda size: INCIDENT_BYTES[:size], logins=logins)

@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_user_removed_during_lag_changes_nothing(server: Guarded) -> None:
     node = server.node
     node.put_rules([Permission("alice", "*", "*")])
@@ -163,7 +163,7 @@ def test_plain_without_tls_needs_a_flag() -> None:
         assert again.error_code == Code.ILLEGAL_SASL_STATE
 
     run(refused, None)
-    run(accepted, None, takes_open_passwords=True)
+    run(accepted, None, allows_plaintext_passwords=True)
 
 
 NO_LOGINS = (
@@ -192,7 +192,7 @@ def test_unauthenticated_client_is_disconnected() -> None:
         assert noted == {("kafka.SaslAuthenticate", "DENIED")}
         assert len(server.audit.notes) == len(NO_LOGINS)
 
-    run(body, None, takes_open_passwords=True)
+    run(body, None, allows_plaintext_passwords=True)
 
 
 async def bare_reply(client: Client, message: bytes) -> bytes:
@@ -231,10 +231,10 @@ def test_failed_login_after_handshake_version_0_runs_no_request() -> None:
         await asyncio.gather(*(refuse(server, message) for message in NO_LOGINS))
         assert [note["outcome"] for note in server.audit.notes] == ["DENIED"] * len(NO_LOGINS)
 
-    run(body, None, takes_open_passwords=True)
+    run(body, None, allows_plaintext_passwords=True)
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_wrong_password_delays_no_other_client(server: Guarded) -> None:
     server.logins.refusal_delay_s = 3600.0
     guessing, _ = await shaken(server, "PLAIN")
@@ -245,7 +245,7 @@ async def test_wrong_password_delays_no_other_client(server: Guarded) -> None:
     assert server.server.listener.connection_count == 2
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_node_unable_to_verify_disconnects(server: Guarded) -> None:
     server.node.calls["users.catch_up"].refuse(NoLeader("an election is under way", 0.2))
     client, _ = await shaken(server, "PLAIN")
@@ -254,7 +254,7 @@ async def test_node_unable_to_verify_disconnects(server: Guarded) -> None:
     assert server.logins.counts[UNANSWERED] == 1
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_stale_node_refuses_logins_and_closes_connections(server: Guarded) -> None:
     message = f"\0alice\0{PASSWORD}".encode()
     policy = server.node.log.policy
@@ -268,7 +268,7 @@ async def test_stale_node_refuses_logins_and_closes_connections(server: Guarded)
     assert await before.is_closed()
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_stale_node_names_no_leader_for_a_topic(server):
     """After any other error, librdkafka drops the topic's partitions, and kcat ends."""
     client, _ = await shaken(server, "PLAIN")
@@ -278,7 +278,7 @@ async def test_stale_node_names_no_leader_for_a_topic(server):
     assert topics["orders"].error_code == Code.LEADER_NOT_AVAILABLE
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_stale_node_logs_why_it_lists_no_topics(server, *, caplog):
     client, _ = await shaken(server, "PLAIN")
     assert (await said(client, GOOD)).error_code == Code.NONE
@@ -292,7 +292,7 @@ async def test_stale_node_logs_why_it_lists_no_topics(server, *, caplog):
 @pytest.mark.parametrize(
     ("software", "version", "count"), [("", 5, 0), ("kafka-python", 5, 1), ("", 6, 1)]
 )
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_stale_node_hides_brokers_only_from_aiokafka(server, *, software, version, count):
     client, _ = await shaken(server, "PLAIN")
     assert (await said(client, GOOD)).error_code == Code.NONE
@@ -309,7 +309,7 @@ async def test_stale_node_hides_brokers_only_from_aiokafka(server, *, software, 
     assert len(response.brokers) == count
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_login_fails_if_its_node_becomes_stale(server: Guarded) -> None:
     client, _ = await shaken(server, "PLAIN")
     server.node.log.policy.set_stale(True)
@@ -319,7 +319,7 @@ async def test_login_fails_if_its_node_becomes_stale(server: Guarded) -> None:
     assert server.logins.counts[UNANSWERED] == 1
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_open_connection_gets_no_answer_after_a_password_change(server: Guarded) -> None:
     client, _ = await shaken(server, "PLAIN")
     assert (await said(client, f"\0alice\0{PASSWORD}".encode())).error_code == Code.NONE
@@ -357,7 +357,7 @@ async def test_half_open_logins_time_out(server: Guarded) -> None:
     assert listener.stats.refusals == {"late": 1000}
 
 
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_removal_or_new_password_disconnects_user(server: Guarded) -> None:
     server.node.add_user("bob", PASSWORD)
     clients = []
@@ -376,7 +376,7 @@ async def test_removal_or_new_password_disconnects_user(server: Guarded) -> None
 
 
 @pytest.mark.parametrize("cause", ["stop", "end_if_outdated"])
-@run_by(run, None, takes_open_passwords=True)
+@run_by(run, None, allows_plaintext_passwords=True)
 async def test_stop_and_election_let_a_login_finish(server, *, cause, monkeypatch):
     client, _ = await shaken(server, "PLAIN")
     monkeypatch.setattr(server.node.log.transactions, "is_outdated", lambda _: True)
