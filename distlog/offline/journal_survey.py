@@ -100,11 +100,6 @@ class JournalSurvey:
     def size(self) -> int:
         return sum(size for _, size in self.files)
 
-    def term_at(self, raft_index: int) -> int | None:
-        if self.terms and self.first_index <= raft_index <= self.last_index:
-            return self.terms[raft_index - self.first_index]
-        return None
-
     def add_created(self, topics: KnownTopics, image: CheckpointImage | None) -> None:
         """Add the partitions that the entries after a checkpoint create.
 

@@ -69,10 +69,6 @@ class Authorizer:
         return cls(PolicyEnforcer(NO_POLICY))
 
     @property
-    def is_known(self) -> bool:
-        return self._decider is not None and not self.is_behind
-
-    @property
     def is_open(self) -> bool:
         """Tell whether there are no rules and everybody, even anonymous, may do everything."""
         is_empty = self._decider is not None and self._decider.is_empty

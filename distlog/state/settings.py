@@ -125,11 +125,6 @@ class TopicSettings(NamedTuple):
         """The source of a mirror topic; None for an ordinary topic."""
         return self.configs.mirror_source
 
-    @property
-    def mirror_synced_ms(self) -> int | None:
-        """When a mirror topic was created or last caught up; None if that is not stored."""
-        return self.configs.mirror_synced_ms
-
 
 NO_SETTINGS = TopicSettings()
 

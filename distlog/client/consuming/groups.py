@@ -64,19 +64,6 @@ class Groups:
             already_done=GroupNotFound,
         )
 
-    async def delete_offsets(
-        self, group: str, partitions: Iterable[TopicPartition], deadline: Deadline
-    ) -> None:
-        """Delete committed offsets.  Raises the error of the first refused partition."""
-        request = log_pb2.DeleteOffsetsRequest(group=group, partitions=messages_of(partitions))
-        response: log_pb2.DeleteOffsetsResponse = await retries.at_leader(
-            self._routing,
-            lambda node, timeout_s: node.groups.DeleteOffsets(request, timeout=timeout_s),
-            deadline,
-        )
-        for refusal in response.refused:
-            raise error_from_message(refusal.error)
-
     async def reset(
         self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
     ) -> Sequence[OffsetReset]:

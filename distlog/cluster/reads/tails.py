@@ -51,23 +51,14 @@ class Tails:
         # The total number of partitions of the watches that wait now.
         self._watching_count = 0
 
-    async def wait(self, partition_id: int, offset: int) -> None:
-        """Wait until the partition's high watermark exceeds `offset`.
-
-        The caller must have checked that the high watermark has not passed `offset` yet.
-
-        Raises Overloaded if too many readers wait, TopicNotFound if the topic is deleted, and any
-        error passed to `fail`.
-        """
-        await self.wait_for_any({partition_id: offset})
-
     async def wait_for_any(self, offsets: Mapping[int, int]) -> None:
         """Wait until the high watermark of any partition exceeds its offset.
 
         `offsets` maps partition ids to offsets.  The caller must have checked that no high
         watermark has passed its offset yet.
 
-        Raises the errors of `wait`, for any of the partitions.
+        Raises Overloaded if too many readers wait, TopicNotFound if a topic is deleted, and any
+        error passed to `fail`.
         """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         try:

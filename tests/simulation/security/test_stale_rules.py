@@ -12,6 +12,7 @@ from distlog.errors import NoLeader
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Action, Permission
 from distlog.server.common.authorization import follow_policy
+from tests.support.authorizers import knows_policy
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import cut_off, followers, log_of, simulated, wait_for_leader
@@ -82,6 +83,6 @@ async def test_joining_node_is_never_open(cluster: SimulatedCluster) -> None:
         authorizer.changed.append(lambda: seen.append(authorizer.is_open))
         assert authorizer.is_joining
         cluster.network.heal()
-        assert await cluster.wait_until(lambda: authorizer.is_known, "caught up")
+        assert await cluster.wait_until(lambda: knows_policy(authorizer), "caught up")
         assert not any(seen)
         assert not authorizer.is_allowed(*QUESTION)

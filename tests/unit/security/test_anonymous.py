@@ -21,6 +21,7 @@ from distlog.state.commands import ChangeQuota
 from distlog.state.quotas import QuotaEntity
 from tests.support import grpc_server as grpc_serving
 from tests.support import kafka_server as kafka_serving
+from tests.support.authorizers import knows_policy
 from tests.support.kafka_protocol import Key
 from tests.support.one_node import OneNode, on_node
 from tests.support.running import run_by
@@ -46,7 +47,7 @@ async def authorized(
     authorization.start()
     try:
         async with asyncio.timeout(120):
-            await kafka_serving.until(lambda: authorization.authorizer.is_known)
+            await kafka_serving.until(lambda: knows_policy(authorization.authorizer))
             yield authorization
     finally:
         await authorization.stop()

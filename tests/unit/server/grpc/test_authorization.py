@@ -22,6 +22,7 @@ from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
+from tests.support.authorizers import knows_policy
 from tests.support.grpc_server import Serving, refusal, serve
 from tests.support.one_node import OneNode, on_node
 from tests.support.running import run_by
@@ -426,12 +427,12 @@ async def test_old_rules_count_only_after_catching_up(node: OneNode) -> None:
     node.change_role(is_leader=False, has_leader=False)
     following = asyncio.ensure_future(follow_policy(policy, authorizer, is_strict=True))
     await asyncio.sleep(0)
-    assert not authorizer.is_known
+    assert not knows_policy(authorizer)
     node.put_rules((ROOT,))
-    assert not authorizer.is_known
+    assert not knows_policy(authorizer)
     node.change_role(is_leader=True, has_leader=True)
     await following
-    assert authorizer.is_known
+    assert knows_policy(authorizer)
     assert not authorizer.is_open
 
 
@@ -443,7 +444,7 @@ async def test_absent_policy_needs_leader_confirmation(node: OneNode) -> None:
     following = asyncio.ensure_future(follow_policy(policy, authorizer, is_strict=True))
     node.put_rules(())
     await asyncio.sleep(0)
-    assert not authorizer.is_known
+    assert not knows_policy(authorizer)
     node.change_role(is_leader=True, has_leader=True)
     async with asyncio.timeout(5):
         await following
