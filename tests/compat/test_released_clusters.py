@@ -13,6 +13,7 @@ from tests.compat.write_cluster import (
     MIRROR_LEVEL,
     MIRROR_START,
     MOVES_LEVEL,
+    ORDER_LEVEL,
     VALUES,
     archive_of,
     cluster_in,
@@ -25,6 +26,7 @@ from tests.system.celery.project import TIMEOUT_S
 VERSIONS = [version for version, release in RELEASES.items() if release.level >= SHARDS_LEVEL]
 WITH_MOVES = [version for version in VERSIONS if RELEASES[version].level >= MOVES_LEVEL]
 WITH_MIRROR = [version for version in VERSIONS if RELEASES[version].level >= MIRROR_LEVEL]
+WITH_ORDER = [version for version in VERSIONS if RELEASES[version].level >= ORDER_LEVEL]
 
 
 @pytest.fixture(params=VERSIONS)
@@ -100,6 +102,26 @@ def test_mirror_keeps_its_offsets_and_fails_over(cluster):
         assert main(["mirror", "--failover", "--server", cluster["n1"].address]) == 0
         assert log.produce("copied", b"new") == len(VALUES[0])
         records = [(each.offset, each.value) for each in log.consume("copied", end="latest")]
+        assert records == list(enumerate([*VALUES[0], b"new"]))[MIRROR_START:]
+
+
+@pytest.mark.parametrize("cluster", WITH_ORDER, indirect=True)
+def test_blocked_jobs_wait_for_the_failed_one(cluster):
+    with SyncClient(cluster["n1"].address) as log, log.queue("changes", group="shop") as jobs:
+        for expected in ((b"a0", 2), (b"a1", 1), (b"a2", 1)):
+            (job,) = jobs.take(10, timeout_s=TIMEOUT_S)
+            assert (job.value, job.attempt) == expected
+            job.accept()
+        jobs.flush()
+        assert not log.list_jobs("shop").jobs
+
+
+@pytest.mark.parametrize("cluster", WITH_ORDER, indirect=True)
+def test_promoted_mirror_keeps_its_time_and_takes_records(cluster):
+    with SyncClient(cluster["n1"].address) as log:
+        assert int(log.describe_topic("promoted").configs["distlog.mirror.promoted.ms"]) > 0
+        assert log.produce("promoted", b"new") == len(VALUES[0])
+        records = [(each.offset, each.value) for each in log.consume("promoted", end="latest")]
         assert records == list(enumerate([*VALUES[0], b"new"]))[MIRROR_START:]
 
 

@@ -31,6 +31,10 @@ MOVES_LEVEL = 7
 MIRROR_LEVEL = 8
 # The source of the mirror topic `copied` has trimmed the records before this offset.
 MIRROR_START = 4
+# Ordered queues, and the time of a mirror's promotion, came with the release of this level.
+ORDER_LEVEL = 9
+# The jobs of the ordered queue `shop`.  The first letter is the key.
+JOBS = [b"a0", b"b0", b"a1", b"b1", b"a2"]
 
 
 def archive_of(version: str) -> Path:
@@ -88,14 +92,16 @@ def write_moved(log: distlog.SyncClient, topic: str) -> None:
         log.produce(topic, value)
 
 
-def write_mirrored(cluster: ProcessCluster, source: ProcessCluster, part: slice) -> None:
+def write_mirrored(
+    cluster: ProcessCluster, source: ProcessCluster, part: slice, topic: str = "copied"
+) -> None:
     """Write some values to the source's topic, and let `distlog mirror` copy them."""
     with distlog.SyncClient(source.addresses) as log:
-        log.create_topic("copied", exist_ok=True)
+        log.create_topic(topic, exist_ok=True)
         for value in VALUES[0][part]:
-            end = log.produce("copied", value) + 1
-        log.trim_topic("copied", start_offset=MIRROR_START)
-    arguments = [source["n1"].kafka_address, "--topics", "copied", "--server", cluster.addresses]
+            end = log.produce(topic, value) + 1
+        log.trim_topic(topic, start_offset=MIRROR_START)
+    arguments = [source["n1"].kafka_address, "--topics", topic, "--server", cluster.addresses]
     with (
         distlog.SyncClient(cluster.addresses) as log,
         subprocess.Popen([*DISTLOG, "mirror", *arguments]) as command,
@@ -103,12 +109,36 @@ def write_mirrored(cluster: ProcessCluster, source: ProcessCluster, part: slice)
 
         def has_copy() -> bool:
             ends = {each.name: each.high_watermark for each in log.list_topics()}
-            return ends.get("copied") == end
+            return ends.get(topic) == end
 
         try:
             wait(has_copy, "the copy")
         finally:
             command.terminate()
+
+
+def write_promoted(cluster: ProcessCluster, source: ProcessCluster) -> None:
+    """Copy the source's topic `promoted`, and make the copy writable."""
+    write_mirrored(cluster, source, slice(None), "promoted")
+    arguments = [source["n1"].kafka_address, "--topics", "promoted", "--server", cluster.addresses]
+    arguments += ["--groups", "", "--promote"]
+    subprocess.run([*DISTLOG, "mirror", *arguments], check=True, timeout=TIMEOUT_S)
+
+
+def write_blocked(log: distlog.SyncClient) -> None:
+    """Finish the jobs of key b, and let the first job of key a fail, which blocks the others."""
+    log.create_topic("changes")
+    with log.queue("changes", group="shop", ordered=True) as jobs:
+        for value in JOBS:
+            log.produce("changes", value, key=value[:1])
+        failing = next(jobs)
+        assert failing.value == b"a0"
+        failing.retry(delay_s=10, reason="try later")
+        for value in (b"b0", b"b1"):
+            job = next(jobs)
+            assert job.value == value
+            job.accept()
+    assert log.describe_queue("shop").blocked_count == 2
 
 
 def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, level: int) -> None:
@@ -125,6 +155,8 @@ def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, leve
             write_moved(log, "moved-early")
         if level >= MIRROR_LEVEL:
             write_mirrored(cluster, source, slice(10))
+        if level >= ORDER_LEVEL:
+            write_promoted(cluster, source)
         asyncio.run(cluster.terminate())
         cluster.start()
         asyncio.run(cluster.all_ready())
@@ -133,6 +165,8 @@ def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, leve
             write_moved(log, "moved-late")
         if level >= MIRROR_LEVEL:
             write_mirrored(cluster, source, slice(10, None))
+        if level >= ORDER_LEVEL:
+            write_blocked(log)
 
 
 def main(version: str) -> None:
