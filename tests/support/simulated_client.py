@@ -19,12 +19,16 @@ from distlog.client import Client
 from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import OutcomeUnknown
 from distlog.node.embedded.channel import InProcessChannel
+from distlog.server.grpc.context import StandIn
 from distlog.server.grpc.services import Services
 from tests.support.released import RELEASES, Release
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine, PowerCut
 
 KINDS = ("unary_unary", "unary_stream", "stream_stream")
+# These releases answer with their own services.  Today's do not fit the shards of 0.5.0, and would
+# hide that 0.8.0 has one batch in each message.
+SERVING_RELEASES = (RELEASES["0.5.0"], RELEASES["0.8.0"])
 
 
 def client_of(
@@ -93,9 +97,8 @@ class MachineServices:
         return SimpleNamespace(response_serializer=_serialized, **handlers)
 
     def _services_of(self, log: Any) -> Any:
-        # The services of this version do not fit the shards of 0.5.0.
-        release = RELEASES["0.5.0"]
-        services = _released_services(release) if release.owns(log) else Services
+        release = next((each for each in SERVING_RELEASES if each.owns(log)), None)
+        services = Services if release is None else _released_services(release)
         return services(log, random_bytes=bytes, now=asyncio.get_running_loop().time)
 
     def _find(self, route: Any) -> Any:
@@ -148,4 +151,6 @@ def _released_services(release: Release) -> Any:
         return handlers(self, known, service, **options)
 
     calls.handlers = known_handlers
+    if release.level >= RELEASES["0.8.0"].level:
+        release.find("StandIn").register(StandIn)
     return release.find("Services")
