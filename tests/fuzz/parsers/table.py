@@ -21,6 +21,7 @@ from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_par
 from tests.fuzz.parsers.parser import Parser
 from tests.fuzz.parsers.pipes import pipe_parsers
 from tests.fuzz.parsers.record_batches import record_batch_parsers
+from tests.fuzz.parsers.runs import run_parsers
 from tests.fuzz.parsers.schemas import schema_parsers
 from tests.fuzz.parsers.security import security_parsers
 from tests.fuzz.parsers.texts import argument_parsers, setting_parsers
@@ -37,6 +38,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *pipe_parsers(),
             *client_parsers(),
             *record_batch_parsers(),
+            *run_parsers(),
             *kafka_parsers(),
             *console_parsers(),
             *finding_parsers(),
