@@ -128,7 +128,7 @@ class QueueUpkeep:
         places = []
         for partition_id, position in queue.stored.positions.items():
             partition = self._attachment.state.partition_by_id(partition_id)
-            if partition is not None and position.cursor < (
+            if partition is not None and position.first_unfinished < (
                 end := self._running.readable_end(queue, partition)
             ):
                 places.append(Unread(partition, position, end, queue.settings.reads_committed))
