@@ -3,10 +3,10 @@
 speed         latency and throughput, beside etcd and an earlier release; writes a table of
               docs/operate/performance.md
 clients       the other ways in which one client writes and reads; `embedded` is one of its sections
-channels      the client's processor time on grpcio and on h2
+channels      the client's CPU time on grpcio and on h2
 many_clients  hundreds of producers or readers, and the commits of a consumer group
 one_address   relayed calls beside direct ones, and the streams of generated clients; writes a table
               of docs/change/measurements.md
-waiting_streams  the processor time of an idle cluster with 1,000 waiting streams
+waiting_streams  the CPU time of an idle cluster with 1,000 waiting streams
 frames        a scan into Polars beside confluent-kafka with json.loads, and an export's memory
 """

@@ -1,4 +1,4 @@
-"""Compares the client's processor time on grpcio and on h2, at one node.
+"""Compares the client's CPU time on grpcio and on h2, at one node.
 
 python -m benchmarks.client.channels [--quick | --full]
 """

@@ -1,7 +1,7 @@
 """The cost of relayed calls, and of the streams that generated clients use.
 
 relayed: a client that reaches only a follower, beside one that reaches all nodes.
-records: a node's processor time for each record of ConsumeRecords and of ConsumeStream.
+records: a node's CPU time for each record of ConsumeRecords and of ConsumeStream.
 distant: the streams of a generated client through a follower and at the leader.  The nodes have a
 round trip of at least 2 ms between them.
 """

@@ -1,4 +1,4 @@
-"""The processor time of an idle cluster with 1,000 waiting streams, beyond that of 0.7.0.
+"""The CPU time of an idle cluster with 1,000 waiting streams, beyond that of 0.7.0.
 
 direct: the clients reach all nodes.
 relayed: the clients reach one node, which relays their streams.
@@ -18,7 +18,7 @@ from benchmarks.harness.program import Bench, run
 from distlog import Client
 from tests.support.released import RELEASES, variables
 
-# The last release without signs of life.
+# The last release without heartbeats.
 RELEASE = "0.7.0"
 CLIENT_COUNT = 10
 PARTITION_COUNT = 100

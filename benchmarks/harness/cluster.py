@@ -125,7 +125,7 @@ class BenchCluster:
         return {name: process.pid for name, process in self._processes.items()}
 
     def processor_s(self) -> dict[str, float]:
-        """Return the processor time that each running node has used so far."""
+        """Return the CPU time that each running node has used so far."""
         return {name: processor_s(pid) for name, pid in self.pids.items()}
 
     def start(self, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Processor time and memory of processes, as Linux reports them."""
+"""CPU time and memory of processes, as Linux reports them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ GUEST = 8
 
 
 def processor_s(pid: int) -> float:
-    """Return the processor time that a process has used so far."""
+    """Return the CPU time that a process has used so far."""
     # The clock id of another process, as clock_getcpuclockid(3) computes it.
     return time.clock_gettime(~pid << 3 | 2)
 

@@ -41,7 +41,7 @@ VALUE_COUNT = 8191
 COPY_TIMEOUT_S = 900
 POLL_INTERVAL_S = 0.2
 MEMORY_MB_MAX = 400
-# With zstd, in MB for a processor second of the command.
+# With zstd, in MB for a CPU second of the command.
 EFFICIENCY_MIN = 30
 
 
@@ -107,7 +107,7 @@ def section(topic: str, bench: Bench) -> list[Figure]:
     target = EFFICIENCY_MIN if load.codec == "zstd" else None
     return [
         Figure(f"{load.title}: rate", "MB/s", rates),
-        Figure(f"{load.title}: in a processor second", "MB", efficiencies, at_least=target),
+        Figure(f"{load.title}: in a CPU second", "MB", efficiencies, at_least=target),
         Figure(f"{load.title}: peak memory", "MB", memories, at_most=MEMORY_MB_MAX),
     ]
 
@@ -218,7 +218,7 @@ def write(figures: Sequence[Figure], method: str) -> None:
     for load in LOADS.values():
         own = (each for each in figures if each.name.startswith(f"{load.title}:"))
         rows.append((load.title, *(with_range(each.runs, each.unit) for each in own)))
-    headings = "topic and `--compression`", "rate", "in a processor second", "peak memory"
+    headings = "topic and `--compression`", "rate", "in a CPU second", "peak memory"
     write_table("kafka.mirror", method, headings, rows)
 
 

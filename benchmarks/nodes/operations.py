@@ -8,7 +8,7 @@ members   From the start of a fourth node until it votes; the longest time witho
           acknowledgement in a rolling restart.
 copy      From the start of a node that is far behind until it has caught up, less the time of a
           start with nothing to copy.
-history   Processor time of an idle node; memory and the time to restart with much data.
+history   CPU time of an idle node; memory and the time to restart with much data.
 """
 
 from __future__ import annotations
@@ -283,7 +283,7 @@ def history(bench: Bench) -> list[Figure]:
             "half the data",
             at_most=1.1,
         ),
-        Figure("processor time of an idle node", "% of a core", idle, at_most=1.0),
+        Figure("CPU time of an idle node", "% of a core", idle, at_most=1.0),
     ]
 
 

@@ -55,7 +55,7 @@ PARTITION_COUNT = 256
 # Less than what starts a checkpoint at once.
 BACKLOG_MIB = 48
 JOB_TIMEOUT_S = 600.0
-# Looking for the end of a job must take little processor time.
+# Looking for the end of a job must take little CPU time.
 POLL_INTERVAL_S = 0.1
 
 

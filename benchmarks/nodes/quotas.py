@@ -3,7 +3,7 @@
 The client sends large, tiny or compressed batches, single records, or reads.
 
 bytes   the client's rate, compared to its quota of bytes
-time    the leader's processor time under a quota of 10 % of it, and what the node has charged
+time    the leader's CPU time under a quota of 10 % of it, and what the node has charged
 
 Each load runs once, whatever --runs says.  A whole run takes less than two minutes.
 """

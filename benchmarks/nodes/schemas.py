@@ -102,7 +102,7 @@ def lookups(bench: Bench) -> list[Figure]:
 
 
 def leader_us(cluster: BenchCluster, count: int) -> float:
-    """Return the leader's processor time for one of so many records."""
+    """Return the leader's CPU time for one of so many records."""
     with cluster.topic() as topic:
         cluster.settle()
         leader = cluster.roles()["leader"]
@@ -122,7 +122,7 @@ def writes(bench: Bench) -> list[Figure]:
         for number in range(bench.runs):
             for cluster in list(runs)[:: -1 if number % 2 else 1]:
                 runs[cluster].append(leader_us(cluster, count))
-    name = "the leader's processor time for 1 KiB, with a full registry"
+    name = "the leader's CPU time for 1 KiB, with a full registry"
     return [Figure(name, "µs", runs[full], runs[empty], "without schemas", at_most=1.1)]
 
 

@@ -1,7 +1,7 @@
 """How long one request for /metrics, /status or /readyz blocks the event loop of a node.
 
 One node without a network has more and more topics, each with one record.
-The figures are processor time.
+The figures are CPU time.
 """
 
 from __future__ import annotations

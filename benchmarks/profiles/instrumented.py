@@ -53,7 +53,7 @@ def part_of(frame: FrameType | None) -> str | None:
 
 
 def sample(output: Path) -> None:
-    """Take a sample after every INTERVAL_S of processor time."""
+    """Take a sample after every INTERVAL_S of CPU time."""
     counts: Counter[str] = Counter()
 
     def fired(_number: int, frame: FrameType | None) -> None:
@@ -79,13 +79,13 @@ class Calls:
     function.  A call starts at this position of the code; at any other position a function resumes
     after an await or a yield.  `threads` has a flat list for each thread, the event loop's first.
     Each event has five numbers: its kind (an index of EVENTS), the function, the position in it,
-    nanoseconds of the monotonic clock, and nanoseconds of the thread's processor time.  `cost_ns`
+    nanoseconds of the monotonic clock, and nanoseconds of the thread's CPU time.  `cost_ns`
     is the time that the profiler needs for one event.
     """
 
     EVENTS = ("call", "return", "c_call", "c_return", "c_exception")
     FIELD_COUNT = 5
-    # Reading a thread's processor time is slow.
+    # Reading a thread's CPU time is slow.
     # The profiler reads it only after a pause this long, in which the thread may have waited.
     PAUSE_NS = 20_000
 

@@ -1,4 +1,4 @@
-"""Show which files and functions of distlog/ one record passes, and its processor time.
+"""Show which files and functions of distlog/ one record passes, and its CPU time.
 
     python -m benchmarks.profiles.record_path [--protocol grpc|kafka] [--calls] [--records 40]
                                      [--directory DIRECTORY] [--json]
@@ -14,7 +14,7 @@ belongs to its function.  The figure of a function is the lower quartile over th
 records that were finished fastest.  This leaves out ticks, heartbeats, gossip and health checks,
 which coincide with few records.
 
-Processor time: the total of a process comes from the kernel, before the profiler starts.  It is the
+CPU time: the total of a process comes from the kernel, before the profiler starts.  It is the
 lower quartile with a record, minus the lower quartile without a record.  The profile then divides
 this total among the files; calls into libraries belong to the file that makes them.  The event
 loop, gRPC's threads and the kernel take the remainder.
@@ -73,7 +73,7 @@ TIMEOUT_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class PathCost:
-    """The calls and the processor time of one function, or of one file."""
+    """The calls and the CPU time of one function, or of one file."""
 
     file: str
     # Empty for a file.
@@ -102,7 +102,7 @@ class RecordPath:
 
     operation: str
     role: str
-    # Processor time of the whole process.
+    # CPU time of the whole process.
     us: float
     # In the order in which the record reaches them.
     functions: Sequence[PathCost]
@@ -280,7 +280,7 @@ class Request:
     ) -> tuple[list[RequestTimes], dict[str, float]]:
         """Send the request `count` times.
 
-        Return the times of the requests, and each node's processor time for one request, in
+        Return the times of the requests, and each node's CPU time for one request, in
         microseconds.
         """
         found: dict[tuple[str, bool], list[float]] = defaultdict(list)
@@ -379,7 +379,7 @@ class Profile:
     ) -> RecordPath:
         """Return the path of the typical record.
 
-        profiled_us, us: the processor time of a record in this process, with the profiler and
+        profiled_us, us: the CPU time of a record in this process, with the profiler and
             without.
         """
         calls: list[list[tuple[int, int, int]]] = [[] for _ in all_times]
@@ -435,7 +435,7 @@ class Profile:
         return file.removeprefix(PACKAGE), name
 
     def _profiler_us(self, all_times: Sequence[RequestTimes]) -> float:
-        """Return how much processor time the profiler took for one record."""
+        """Return how much CPU time the profiler took for one record."""
         counts = [
             sum(
                 bisect(thread[3::5], each.ended_at) - bisect(thread[3::5], each.sent_at)

@@ -5,7 +5,7 @@
 One simulated node with users and rules gets each request with `--count` elements, and with ten
 times as many.  The topic in the request has as many partitions.  The elements name different things
 that exist, one thing again and again, or new things; the table shows the worst of the three.  Times
-are processor time of this process, so other load on the machine matters little.  They include the
+are CPU time of this process, so other load on the machine matters little.  They include the
 simulated disk.
 
 A request whose time grows more than 20 times is marked, and the program then exits with 1.

@@ -1,4 +1,4 @@
-"""Each package's share of the processor time while a client writes or reads batches.
+"""Each package's share of the CPU time while a client writes or reads batches.
 
 The shares are measured on the leader, on a follower and in the client.
 

@@ -237,7 +237,7 @@ def delays(delayed_count: int, bench: Bench) -> list[Figure]:
             at_least=0.9,
         ),
         Figure(
-            f"the leader's processor time: {column}",
+            f"the leader's CPU time: {column}",
             "µs/job",
             costs_us[crowded],
             costs_us[plain],

@@ -7,7 +7,7 @@ A run counts only if each leader has used its share, and the machine had time le
 a cluster without shards, measured in turns.  Each shard gets four partitions and four connections.
 
 storage: each node's share of a topic's bytes.
-costs: the processor time of shard 0's leader for a shard, a group and a transaction.
+costs: the CPU time of shard 0's leader for a shard, a group and a transaction.
 writes, reads, jobs: the gain with two and three shards.
 unlimited: the gain in writes when all nodes share this machine's cores.
 

@@ -1,6 +1,6 @@
 """The loads of `benchmarks.shards.scaling`, in Kafka's protocol.
 
-A real client would need more processor time than all nodes together, so these loads send prepared
+A real client would need more CPU time than all nodes together, so these loads send prepared
 requests.  A *load* is a generator for one connection.  It yields the work of each checked response.
 """
 

@@ -6,7 +6,7 @@ history  A long log: opening it after kill -9, its memory and its descriptors.
 topics   10,000 topics in a process that may open 4,096 files.
 stalls   How long a reader of cold segments, or a busy disk, blocks the event loop.
 
-Speeds are computed from processor time, so other load on the machine matters little.
+Speeds are computed from CPU time, so other load on the machine matters little.
 Opening and stalls are elapsed time.
 """
 

@@ -1,6 +1,6 @@
 """The costs of a long log.
 
-calls        A node's processor time for a read, DescribeTopic and a seek by time, at 2,000 and at
+calls        A node's CPU time for a read, DescribeTopic and a seek by time, at 2,000 and at
              200,000 segments.
 backup       A backup, at 2,000 and at 20,000 segments.
 replacement  The replacement of a node under writes and retention, at the same sizes.

@@ -82,7 +82,7 @@ class Nodes:
         before_s = self._processor_s()
         yield times
         times["elapsed"] = time.monotonic() - began_at
-        times["processor time"] = self._processor_s() - before_s
+        times["CPU time"] = self._processor_s() - before_s
 
     def _processor_s(self) -> float:
         ended = resource.getrusage(resource.RUSAGE_CHILDREN)

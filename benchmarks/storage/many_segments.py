@@ -63,7 +63,7 @@ def calls(bench: Bench) -> list[Figure]:
 
 
 async def _call_costs(node: BenchCluster, offsets: Sequence[int]) -> dict[str, float]:
-    """Return the node's processor time for one call of each kind, in microseconds."""
+    """Return the node's CPU time for one call of each kind, in microseconds."""
     async with Client(node.address(NAMES[0])) as client:
 
         async def seek(offset: int) -> None:
@@ -138,12 +138,12 @@ def _compared(
             spent_s[count] = [_processor_s(cluster) - before_s]
     return [
         Figure(f"{name} at {many:,} segments, {kind}", "s", runs[many], runs[few], f"at {few:,}")
-        for kind, runs in (("elapsed", elapsed_s), ("processor time", spent_s))
+        for kind, runs in (("elapsed", elapsed_s), ("CPU time", spent_s))
     ]
 
 
 def _processor_s(cluster: BenchCluster) -> float:
-    """Return the processor time of the running nodes, and of all processes that have ended."""
+    """Return the CPU time of the running nodes, and of all processes that have ended."""
     ended = resource.getrusage(resource.RUSAGE_CHILDREN)
     return sum(cluster.processor_s().values()) + ended.ru_utime + ended.ru_stime
 
@@ -175,7 +175,7 @@ def aged(bench: Bench, segment_count: int, names: Sequence[str]) -> Iterator[Ben
 
 async def _wait_for_voters(client: Client, count: int) -> None:
     async def do_all_vote() -> bool:
-        # Frequent calls would add to the nodes' processor time.
+        # Frequent calls would add to the nodes' CPU time.
         await asyncio.sleep(0.2)
         return len([each for each in await client.members() if each.is_voter]) == count
 

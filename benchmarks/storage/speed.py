@@ -53,7 +53,7 @@ def fill(log: Log, block: Block, size: int) -> None:
 
 
 def timed(action: Callable[[], object]) -> float:
-    """Return the processor time of `action` in seconds, including the kernel's."""
+    """Return the CPU time of `action` in seconds, including the kernel's."""
     begin = time.thread_time()
     action()
     return time.thread_time() - begin

@@ -33,7 +33,7 @@ class Trial:
     # Waits until deleted files are freed, and the nodes and the disk are idle.
     rest: Callable[[], object]
     is_behind: bool = False
-    # The processor time of each node during the last `run`, the leader's first.
+    # The CPU time of each node during the last `run`, the leader's first.
     spent_s: list[float] = field(default_factory=list)
 
     def run(self, *processes: ClientProcess) -> list[Work]:
@@ -71,7 +71,7 @@ class Trial:
     def costs(self, **values: float) -> dict[str, float]:
         """Keep these results only for distlog.
 
-        Kafka spreads its leaders, and its processor time includes the JVM's compiler.
+        Kafka spreads its leaders, and its CPU time includes the JVM's compiler.
         """
         return values if isinstance(self.system, DistlogSystem) else {}
 

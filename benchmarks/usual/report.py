@@ -63,8 +63,8 @@ HEADLINE = {
     **delay_rows(16, 0.25),
 }
 COSTS = {
-    "large-16 megabyte": Row("leader's processor time, large batches", "ms/MB"),
-    "unread-16 request": Row("leader's processor time, small requests", "µs/request"),
+    "large-16 megabyte": Row("leader's CPU time, large batches", "ms/MB"),
+    "unread-16 request": Row("leader's CPU time, small requests", "µs/request"),
     "unread-16 leader": Row(f"{STEADY} without a consumer, 16 partitions: the leader", CORE),
     "unread-16 follower": Row(f"{STEADY} without a consumer, 16 partitions: a follower", CORE),
     MEMORY: Row("peak memory of a node, without mapped files", "MiB"),
@@ -76,15 +76,15 @@ FURTHER = {
     "java-8 rate": Row("Java's defaults, 8 partitions", "MB/s", Target(KAFKA_SYNCED, 1)),
     "java-batches rate": Row("Java with `batch.size=262144`, 1 partition", "MB/s"),
     "pauses-256 longest": Row(f"slowest single write beside {STEADY}, 256 partitions", "ms"),
-    "small-256 record": Row("nodes' processor time, full speed, 256 partitions", "µs/record"),
+    "small-256 record": Row("nodes' CPU time, full speed, 256 partitions", "µs/record"),
     "small-2560 record": Row(
-        "nodes' processor time, full speed, 2,560 partitions",
+        "nodes' CPU time, full speed, 2,560 partitions",
         "µs/record",
         Target(DISTLOG, at_most=2, key="small-256 record"),
     ),
-    "steady-256 record": Row(f"nodes' processor time, {STEADY}, 256 partitions", "µs/record"),
+    "steady-256 record": Row(f"nodes' CPU time, {STEADY}, 256 partitions", "µs/record"),
     "steady-2560 record": Row(
-        f"nodes' processor time, {STEADY}, 2,560 partitions",
+        f"nodes' CPU time, {STEADY}, 2,560 partitions",
         "µs/record",
         Target(DISTLOG, at_most=2, key="steady-256 record"),
     ),

@@ -5,7 +5,7 @@
 
 Linux's native asynchronous I/O supports fdatasync on every file system (IOCB_CMD_FDSYNC, Linux
 4.18, io_submit(2)).  A thread could do the same, but it has to be woken, and competes with the
-event loop for the interpreter's lock twice per sync.  That doubles the processor time.  On a busy
+event loop for the interpreter's lock twice per sync.  That doubles the CPU time.  On a busy
 node, a small append would spend most of its time on these handovers.
 
 If the kernel does not support it (macOS, an old kernel, a sandbox, an unknown architecture), `open`

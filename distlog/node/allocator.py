@@ -1,7 +1,7 @@
 """Configures the C library's allocator for a node, which keeps needing buffers of about 1 MB.
 
 By default, glibc maps each such buffer separately and returns it to the system at once, and the
-kernel must clear its pages every time.  That takes a fifth of the leader's processor time under
+kernel must clear its pages every time.  That takes a fifth of the leader's CPU time under
 load.  With these settings, glibc keeps freed memory for the next buffer, and the node returns the
 memory when the load is over.  Other C libraries are left alone.
 """
@@ -62,7 +62,7 @@ async def return_memory(worker: Worker, process_time: Callable[[], float]) -> No
     """Return free memory to the system each time a load is over, until cancelled.
 
     Args:
-        process_time: The processor time of this process in seconds.
+        process_time: The CPU time of this process in seconds.
     """
     library = ctypes.CDLL(None)
     was_busy = True

@@ -20,10 +20,10 @@ from distlog.errors import Overloaded, SchemaInvalid
 from distlog.node.child import OnDemandChild, receive, send
 from distlog.schemas.source import shortened
 
-# This limit counts processor time, so that a busy machine refuses no schema.
+# This limit counts CPU time, so that a busy machine refuses no schema.
 JOB_TIME_MAX_S = 5.0
 MEMORY_SIZE_MAX = 512 << 20
-# The limit of real time, for a child that gets no processor time.
+# The limit of real time, for a child that gets no CPU time.
 SILENCE_MAX_S = 60
 TOO_SLOW = f"it needs more than {JOB_TIME_MAX_S:g} s"
 TOO_LARGE = f"it needs more than {MEMORY_SIZE_MAX >> 20} MiB of memory"

@@ -17,7 +17,7 @@ import numpy.typing as npt
 from distlog.base.disk import Disk
 from distlog.base.display import count_text, size_text, time_text
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.replica.checkpoints import misfit
+from distlog.cluster.replica.checkpoints import journal_mismatch
 from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknown
 from distlog.offline.shard_state import MetadataReplay
 from distlog.records.block import Block
@@ -225,7 +225,7 @@ def survey_journal(
     journal.files = [(file_path("", file.first_sequence)[1:], file.size) for file in reader.files]
     journal.notes += reader.notes
     if image is not None and not journal.faults:
-        problem = misfit(
+        problem = journal_mismatch(
             journal.first_index,
             journal.last_index,
             image,

@@ -60,7 +60,7 @@ class LoadSamples:
         self._started_at: float | None = None
         # When the warm-up ended and the measurement began; infinity before that.
         self._began_at = math.inf
-        # This process's processor time at the beginning and at the end of the measurement.
+        # This process's CPU time at the beginning and at the end of the measurement.
         self._began_cpu_s = 0.0
         self._ended_cpu_s = 0.0
         # Whether the run used all of its time.

@@ -52,6 +52,7 @@ class Source:
             self.settings,
             extent.partition,
             start=None if extent.follows_trim else extent.start,
+            # With the end 0, the reader of an empty extent stops before its first request.
             end=extent.end if extent.start < extent.end else 0,
             prefetch_size=1 if self.needed_count else self.settings.prefetch_size,
         )
@@ -145,8 +146,8 @@ class Source:
         share = math.ceil(count / (2 * SAMPLED_PARTITION_COUNT))
         parts = []
         for number, extent in enumerate(extents[:SAMPLED_PARTITION_COUNT]):
-            # The head continues in smaller partitions until it has its share, because a partition
-            # may hold nothing but gaps and tombstones.
+            # A partition may hold only gaps and tombstones, so the sample of its head continues in
+            # smaller partitions.  The stride gives each of those to only one head.
             head = extents[number::SAMPLED_PARTITION_COUNT]
             tail = []
             if extent.end - share > extent.start:

@@ -1,6 +1,6 @@
 """Decides when a client sends partial blocks although earlier blocks are unanswered.
 
-On a fast link it never does: waiting costs little, and larger blocks save processor time.  On a
+On a fast link it never does: waiting costs little, and larger blocks save CPU time.  On a
 slow link, waiting would add half a round trip to the usual record
 (docs/decisions/0109-requests-overlap-on-slow-links.md).
 """

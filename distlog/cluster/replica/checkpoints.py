@@ -555,7 +555,9 @@ def recover(
 
 
 def _require_fit(journal: Journal, image: CheckpointImage, journal_path: str) -> None:
-    problem = misfit(journal.first_index, journal.last_index, image, partial(_is_held, journal))
+    problem = journal_mismatch(
+        journal.first_index, journal.last_index, image, partial(_is_held, journal)
+    )
     if problem:
         raise CorruptJournal(path=journal_path, position=0, problem=problem)
 
@@ -570,7 +572,9 @@ def begin_anew_unless_fit(journal: Journal, image: CheckpointImage) -> None:
     stay, because a node must never forget them.
     """
     is_held = partial(_is_held, journal)
-    if not misfit(journal.first_index, journal.last_index, image, is_held) or is_held(image.last):
+    if not journal_mismatch(journal.first_index, journal.last_index, image, is_held) or is_held(
+        image.last
+    ):
         # This node may have acknowledged the entries after a matching entry, so it must never drop
         # them.
         return
@@ -602,7 +606,7 @@ def _is_held(journal: Journal, entry: JournalEntry) -> bool:
     return journal.term_at(entry.raft_index) == entry.term
 
 
-def misfit(
+def journal_mismatch(
     first_index: int,
     last_index: int,
     image: CheckpointImage,

@@ -58,7 +58,7 @@ class Monitor:
         Args:
             served, security, kafka, spans: The counters of gRPC, of security, of Kafka and of
                 tracing.
-            with_process: Report the memory and processor time of the process, which has only this
+            with_process: Report the memory and CPU time of the process, which has only this
                 node.
             is_open: Serve all pages without a certificate, also on encrypted connections.
         """

@@ -72,7 +72,7 @@ WINDOW_S = 5.0
 REPORTED_COUNT_MAX = 100
 
 # The costs that `request_percentage` counts, in seconds.
-# `python -m benchmarks.nodes.quotas` compares them with the processor time.
+# `python -m benchmarks.nodes.quotas` compares them with the CPU time.
 KAFKA_REQUEST_S = 100e-6
 GRPC_REQUEST_S = 500e-6
 HTTP_REQUEST_S = 700e-6

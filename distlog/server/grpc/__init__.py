@@ -52,7 +52,7 @@ Invariants
 - A stream calls `propose_append` in the order of its requests.  Between reading a request and
   proposing it, it waits only for memory, and for the worker that checks compressed blocks.
 - A tail holds at most one read in memory.  A slow reader delays only its own reads.
-- A waiting tail is one future, and polls nothing.  Only its signs of life take processor time.
+- A waiting tail is one future, and polls nothing.  Only its heartbeats take CPU time.
 - gRPC cancels a call when its client has left or its deadline has passed.  The call's proposal goes
   on, since it may be in an entry already.
 - A call without a row in `rpcs` is not served.  Of a request, the gate reads only the

@@ -136,7 +136,7 @@ def test_transactions_run_without_kafka(bench: Bench, monkeypatch: pytest.Monkey
 def test_queues_run_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queues, "missing_peers", lambda: {"Kafka": "", "NATS": ""})
     figures = [*queues.peers(bench), *queues.delays(queues.DELAYED_COUNTS[0], bench)]
-    # Memory and processor time may not grow measurably at this size.
+    # Memory and CPU time may not grow measurably at this size.
     timed = [each for each in figures if each.unit in ("jobs/s", "ms")]
     assert [each.median > 0 for each in timed] == [True] * 7
 

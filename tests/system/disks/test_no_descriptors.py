@@ -56,7 +56,7 @@ def unlimited(node: NodeProcess) -> None:
 
 
 def cpu_s(node: NodeProcess) -> float:
-    """The processor time that the node has used so far."""
+    """The CPU time that the node has used so far."""
     with open(f"/proc/{node.process_id}/stat") as file:
         fields = file.read().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
