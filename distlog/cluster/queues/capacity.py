@@ -86,6 +86,8 @@ class Capacity:
         self._written_count = 0
         # The weight of the lines of all ordered queues, about a second ago.
         self.all_look_ahead = 0
+        # The number of their active heads at that time, which share the cache of records.
+        self.active_head_count = 0
 
     def room_of(self, queue: StoredQueue, lines: KeyLines | None) -> Room:
         """Return the room of one partition.  `lines` is None unless the queue is ordered."""

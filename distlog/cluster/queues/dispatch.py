@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -347,6 +347,27 @@ class Dispatcher:
         entries = [each for each in self._delays.upcoming() if each[0] <= until_ms]
         earliest = heapq.nsmallest(count_max, entries)
         return [first for _, first, end in earliest if end - first < LONG_ROW_COUNT]
+
+    def active_heads(self) -> set[int]:
+        """Return the heads that wait for no delay, so that their successors may follow soon."""
+        if self.lines is None:
+            return set()
+        # After an outage, the heap may have 100,000 heads.  Its top has most of the next ones.
+        entries = self._ranges[:CHUNK_COUNT_MAX]
+        scheduled = [first for due_ms, first, _ in entries if due_ms <= self._unblocked_ms]
+        return self.lines.heads.keys() & {*self.locks, *self.settling, *scheduled}
+
+    def next_in_lines(self, heads: Iterable[int], within: range, depth_max: int) -> list[list[int]]:
+        """Return for each head's line the undelivered jobs in a range, among its first jobs."""
+        found = []
+        for head in heads:
+            if self.lines is not None and within.start - CHUNK_COUNT_MAX <= head < within.stop:
+                offsets = self.lines.behind(head, within, depth_max)
+                if head in within and head not in self.locks and head not in self.settling:
+                    offsets.insert(0, head)
+                if offsets:
+                    found.append(offsets)
+        return found
 
     def _upcoming_folds(self) -> list[Entry]:
         return self._folds.upcoming() if self.position.rows.usage.folded_count else []

@@ -88,6 +88,19 @@ class KeyLines:
         blocked = self._blocked
         return [head for head, each in self.heads.items() if each is not None and blocked[each]]
 
+    def behind(self, head: int, within: range, count_max: int) -> list[int]:
+        """Return those of the first `count_max` jobs behind a head that lie in a range."""
+        key_hash = self.heads.get(head)
+        if key_hash is None:
+            return []
+        found = []
+        for (offset,) in OFFSET.iter_unpack(self._blocked[key_hash][: count_max * OFFSET.size]):
+            if offset >= within.stop:
+                break
+            if offset >= within.start:
+                found.append(offset)
+        return found
+
     def count_behind(self, offset: int) -> int:
         """Return how many jobs a job blocks; 0 unless it is a head."""
         key_hash = self.heads.get(offset)

@@ -3,7 +3,8 @@
 Each read unpacks a whole batch, but members usually take far fewer records.  So a read decodes more
 records than were asked for, in one of two forms.  A *chunk* has the records that follow in the log.
 *Picks* are for jobs that are delivered in the order of their due times: they are the single records
-of the batch that are due soonest.
+of the batch that are due soonest.  An ordered queue picks the next jobs of each key, because its
+heads can lie far apart.
 """
 
 from __future__ import annotations
@@ -281,8 +282,47 @@ class RecordCache:
         # Half of the cache is for jobs that came earlier or later than their share suggests.
         size_max = max(PICKED_SIZE_MIN, int(share * PICKS_SIZE_MAX / 2))
         count_max = min(size_max // PICK_OVERHEAD_SIZE, CHUNK_COUNT_MAX)
+        others = soonest_offsets(near, within, count_max)
+        return await self._keep_picks(key, batches, offset, others, size_max)
+
+    async def pick_lines(
+        self,
+        key: Hashable,
+        partition: Partition,
+        offset: int,
+        lines_in: Callable[[range, int], list[list[int]]],
+        *,
+        all_count: int,
+        committed: bool,
+    ) -> None:
+        """Keep the head at `offset`, and the next jobs of each line that its batch has.
+
+        Raises the errors of `TopicReads.read`.
+
+        Args:
+            lines_in(within, depth_max): Returns the next offsets of each line in a range.
+            all_count: The number of lines of all readers.  Each gets the same share of the cache.
+        """
+        line_size = PICKS_SIZE_MAX // 2 // all_count
+        batches = await self._batches(partition, offset, READ_SIZE, committed, waits=False)
+        within = range(max(batches[0].base_offset, partition.start_offset), batches[-1].next_offset)
+        lines = lines_in(within, min(line_size // PICK_OVERHEAD_SIZE, CHUNK_COUNT_MAX))
+        # The first job of each line, then the second, and so on.
+        ranked = sorted([place for line in lines for place in enumerate(line)])
+        others = [other for _, other in ranked[:CHUNK_COUNT_MAX]]
+        await self._keep_picks(key, batches, offset, others, line_size * len(lines))
+
+    async def _keep_picks(
+        self,
+        key: Hashable,
+        batches: Sequence[StoredBatch],
+        offset: int,
+        others: Sequence[int],
+        size_max: int,
+    ) -> int:
+        """Keep the record at `offset`, and the first `size_max` bytes of the others."""
         offsets = [offset]
-        for each in soonest_offsets(near, within, count_max):
+        for each in others:
             if (kept := self.find_pick(key, each)) is not None:
                 size_max -= kept.size
             elif each != offset:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import chain, islice
 
 from distlog.base.throttle import Throttle
@@ -36,8 +37,6 @@ CHUNK_SIZE_MIN = 32 << 10
 DOWNLOAD_PAUSE_MS = 50
 # The pause after a read has failed.
 UNREADABLE_PAUSE_MS = 5000
-# An ordered queue keeps a chunk of older records for each stretch of this many offsets.
-STRETCH_COUNT = 64
 
 
 class Takes:
@@ -226,10 +225,9 @@ class Takes:
             reader = (dispatcher, take.settings.reads_committed)
             if not is_fresh and (pick := self._records.find_pick(reader, offset)):
                 return pick
-            # A reader has a chunk of fresh records, and chunks of older records.  Either may do.
+            # A reader has a chunk of fresh records, and one of older records.  Either may do.
             find = self._records.find
-            own = find((*reader, _slot(dispatcher, offset, is_fresh)), offset)
-            return own or find((*reader, _slot(dispatcher, offset, not is_fresh)), offset)
+            return find((*reader, is_fresh), offset) or find((*reader, not is_fresh), offset)
 
         passed_count = 0
         while take.has_room and self.lock_count < LOCK_COUNT_MAX:
@@ -254,7 +252,7 @@ class Takes:
             self.lock_count += len(take.taken) - before
             reader = (dispatcher, take.settings.reads_committed)
             for lock, _ in take.taken[before:]:
-                if lock.row.due_ms or lock.row.delivery_count:
+                if lock.row.due_ms or lock.row.delivery_count or dispatcher.lines is not None:
                     self._records.drop_pick(reader, lock.row.first)
             passed_count += len(dispatcher.changes)
             if dispatcher.changes or dispatcher.failed:
@@ -292,6 +290,15 @@ class Takes:
                     all_count=usage.delayed_count + usage.retry_row_count,
                     committed=committed,
                 )
+            elif wanted.offset in (heads := dispatcher.active_heads()):
+                await self._records.pick_lines(
+                    (dispatcher, committed),
+                    partition,
+                    wanted.offset,
+                    partial(dispatcher.next_in_lines, heads),
+                    all_count=max(len(heads), self._capacity.active_head_count),
+                    committed=committed,
+                )
             else:
                 chunk = await self._records.read(
                     partition,
@@ -301,8 +308,7 @@ class Takes:
                     size_max=max(CHUNK_SIZE_MIN, CACHE_SIZE_MAX // 2 // ready_count),
                     position=None if dispatcher.lines is None else dispatcher.position,
                 )
-                slot = _slot(dispatcher, wanted.offset, wanted.is_fresh)
-                self._records.keep((dispatcher, committed, slot), chunk)
+                self._records.keep((dispatcher, committed, wanted.is_fresh), chunk)
         except Downloading:
             dispatcher.pause(wanted, self._clock.wall_ms() + DOWNLOAD_PAUSE_MS, keeps_turn=True)
         except DistlogError as error:
@@ -320,10 +326,3 @@ class Takes:
                         *partition.name,
                         error,
                     )
-
-
-def _slot(dispatcher: Dispatcher, offset: int, is_fresh: bool) -> Hashable:
-    """Name the place of a reader's chunk.  The heads of an ordered queue may lie far apart."""
-    if is_fresh or dispatcher.lines is None:
-        return is_fresh
-    return "stretch", offset // STRETCH_COUNT

@@ -80,6 +80,11 @@ class QueueUpkeep:
         self._capacity.all_look_ahead = sum(
             lines.weight for queue in self._running.by_name.values() for lines in queue.all_lines()
         )
+        self._capacity.active_head_count = sum(
+            len(dispatcher.active_heads())
+            for queue in self._running.by_name.values()
+            for dispatcher in queue.dispatchers.values()
+        )
         for name in list(self._running.by_name):
             if name not in state.queues.by_name:
                 self._running.forget(name)
