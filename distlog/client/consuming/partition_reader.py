@@ -26,7 +26,8 @@ from distlog.client.transport.placement import (
     shards_to_call,
 )
 from distlog.client.transport.routing import Routing
-from distlog.client.transport.streams import BatchStream
+from distlog.client.transport.streams import SIGN_TIMEOUT_S, BatchStream
+from distlog.client.transport.timeouts import BatchGrace
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
     DescriptorsExhausted,
@@ -138,6 +139,7 @@ class PartitionReader:
             wants_throttle_notes=True,
         )
         self._stream: BatchStream | None = None
+        self._grace = BatchGrace(SIGN_TIMEOUT_S)
         # How often the reader changed the node; an index into the read order.
         self._moves = 0
         self._pauses = routing.retry_pauses()
@@ -248,6 +250,7 @@ class PartitionReader:
             end=self._end,
             prefetch_size=self._prefetch_size,
             silence_max_s=self._settings.record_timeout_s,
+            grace=self._grace,
             on_throttle=self._note_quota,
         )
 
@@ -261,6 +264,7 @@ class PartitionReader:
 
         Raises `error` if it is final, or failures have lasted too long.
         """
+        may_be_slow = self._stream is not None and self._grace.has_grown
         self.close()
         error = self._routing.with_shard_named(error)
         topic = self._settings.topic
@@ -284,7 +288,7 @@ class PartitionReader:
         has_lived |= has_waited and self._routing.lines.slow_at > self._opened_at
         # If the next lookup fails, no stream has lived.
         self._opened_at = float("inf")
-        if self._failing_since is None or has_lived:
+        if self._failing_since is None or has_lived or may_be_slow:
             self._failing_since = now
             self._away_since = self._watch.now()
             self._throttle.hold(now + WARN_AFTER_S)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import grpc
@@ -20,7 +19,7 @@ from distlog.client.batches import Batch, PartitionCount, batch_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.timeouts import IdleTimeout, LineTimeout, SilenceTimeout
+from distlog.client.transport.timeouts import BatchGrace, IdleTimeout, LineTimeout, SilenceTimeout
 from distlog.errors import OutcomeUnknown, Unreachable
 
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
@@ -181,6 +180,7 @@ class BatchStream:
         end: int | None,
         prefetch_size: int,
         silence_max_s: float,
+        grace: BatchGrace,
         on_throttle: Callable[[], None],
     ) -> None:
         """Open the call, and begin to read.
@@ -190,6 +190,7 @@ class BatchStream:
             prefetch_size: The most bytes to read ahead.  A single batch may be larger.
             silence_max_s: How long the node may stay silent while the caller waits for a record
                 before `end`.
+            grace: Prolongs the timeouts.  All streams of a reader share it.
             on_throttle: Called when the node reports that a quota holds records back.
         """
         self._title = node.title
@@ -219,19 +220,21 @@ class BatchStream:
         # How often the node has said that a quota holds records back.
         self._throttle_count = 0
         self._on_throttle = on_throttle
+        self._grace = grace
+        grace.begin_stream()
         self._idle_timeout = IdleTimeout(
             silence_max_s,
             progress=lambda: self._next_offset + self._throttle_count,
             is_waiting=lambda: self._is_waiting and self._next_offset < self._due_offset,
-            explains_delay=partial(self._connections.explains_delay, self._call),
+            explains_delay=self._explains_delay,
             cut=self._cut_overdue,
         )
         self._wants_signs = request.wants_signs_of_life
         self._has_signs = False
         self._sign_timeout = SilenceTimeout(
             SIGN_TIMEOUT_S,
-            explains_delay=partial(self._connections.explains_delay, self._call),
-            cut=lambda: self._cut(f"it sent no sign of life for {SIGN_TIMEOUT_S:g} s"),
+            explains_delay=self._explains_delay,
+            cut=self._cut_silent,
         )
         self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
         if request.consistency != log_pb2.CONSISTENCY_LOCAL:
@@ -276,7 +279,16 @@ class BatchStream:
         self._ready.set()
         self._call.cancel()
 
+    def _explains_delay(self, timeout_s: float, late_s: float) -> bool:
+        is_line_slow = self._connections.explains_delay(self._call, timeout_s, late_s)
+        return is_line_slow or self._grace.explains_delay()
+
+    def _cut_silent(self) -> None:
+        self._grace.note_timeout()
+        self._cut(f"it sent no sign of life for {SIGN_TIMEOUT_S:g} s")
+
     def _cut_overdue(self) -> None:
+        self._grace.note_timeout()
         self._cut(f"it did not send offset {self._next_offset} within {self._silence_max_s:g} s")
 
     def _cut(self, problem: str) -> None:
@@ -323,6 +335,7 @@ class BatchStream:
         self._connections.heard(self._call)
         if data == SIGN_OF_LIFE:
             self._has_signs = True
+            self._grace.note_heartbeat()
             return
         if data == THROTTLED:
             self._throttle_count += 1
@@ -333,4 +346,5 @@ class BatchStream:
         if isinstance(found, Batch):
             self._size += len(found.frames)
             self._next_offset = found.next_offset
+            self._grace.note_batch()
         self._ready.set()

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from types import TracebackType
+
+from distlog.client.transport.lines import LATE_MAX_S
 
 # Gets `timeout_s` and `late_s`.  Returns whether a wait should go on, `late_s` after its timeout.
 DelayCheck = Callable[[float, float], bool]
@@ -13,6 +16,8 @@ RECHECK_S = 0.25
 # A silence ends with so many checks.  If the program has blocked the event loop, each check gives
 # the loop a turn to deliver the messages that have arrived meanwhile.
 SILENCE_CHECK_COUNT = 8
+# A node sends two heartbeats in each timeout, so one is missing after this part of the timeout.
+HEARTBEAT_MISSING_PART = 0.55
 
 
 class LineTimeout:
@@ -145,3 +150,65 @@ class SilenceTimeout:
             self._timer = self._loop.call_later(RECHECK_S, self._check)
         else:
             self._cut()
+
+
+class BatchGrace:
+    """More time for a reader's next stream, after the heartbeats of a stream have stopped.
+
+    Heartbeats wait behind a batch.  If a proxy hides that the line is slow, a slow batch thus looks
+    like a frozen node.  So the reader leaves the first time, and then doubles its wait with each
+    attempt.  The grace ends when heartbeats are on time again.
+    """
+
+    def __init__(self, timeout_s: float) -> None:
+        """Begin without a grace.  `timeout_s` is the usual timeout for heartbeats."""
+        self._timeout_s = timeout_s
+        # How long a batch may take while heartbeats are missing.
+        self._grace_s = 0.0
+        # Whether the timeout of the present stream has prolonged the grace.
+        self.has_grown = False
+        self._has_batch = False
+        # When the stream was opened, or delivered its last batch.
+        self._progress_at = 0.0
+        # Infinite before the stream's first heartbeat.
+        self._heartbeat_at = math.inf
+
+    def begin_stream(self) -> None:
+        self.has_grown = False
+        self._has_batch = False
+        self._progress_at = _now()
+        self._heartbeat_at = math.inf
+
+    def note_batch(self) -> None:
+        self._has_batch = True
+        self._progress_at = _now()
+
+    def note_heartbeat(self) -> None:
+        if self._heartbeat_at == math.inf:
+            # The node sends this one at once, so its next one is due counting from the opening.
+            self._heartbeat_at = self._progress_at
+            return
+        # Before the first batch, the node may only be waiting for a quota or an object store.
+        if not self._misses_heartbeat and (self._has_batch or not self._has_time):
+            self._grace_s = 0.0
+        self._heartbeat_at = _now()
+
+    def note_timeout(self) -> None:
+        if self._misses_heartbeat and self._grace_s < LATE_MAX_S and not self.has_grown:
+            self._grace_s = min(2 * max(self._grace_s, self._timeout_s), LATE_MAX_S)
+            self.has_grown = True
+
+    def explains_delay(self) -> bool:
+        return self._misses_heartbeat and self._has_time
+
+    @property
+    def _misses_heartbeat(self) -> bool:
+        return _now() - self._heartbeat_at > HEARTBEAT_MISSING_PART * self._timeout_s
+
+    @property
+    def _has_time(self) -> bool:
+        return _now() - self._progress_at < self._grace_s
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

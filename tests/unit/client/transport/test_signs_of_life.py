@@ -6,7 +6,9 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Client
+from distlog.client.consuming import partition_reader
 from distlog.client.transport import streams, timeouts
+from distlog.client.transport.lines import Line
 from distlog.server.grpc import consume, signs_of_life
 from tests.support.grpc_server import serve
 from tests.support.kafka_server import until
@@ -87,3 +89,25 @@ async def test_only_a_stream_that_asks_gets_signs(server):
     assert (await plain.read()).record_count == 1
     plain.cancel()
     asking.cancel()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", [None, "latest"])
+@run_by(serve)
+async def test_reader_gets_a_batch_that_holds_up_the_signs(server, *, monkeypatch, end):
+    def slow_signs(write):
+        async def write_slowly(message):
+            if len(message) > 100:
+                await asyncio.sleep(1.7 * TIMEOUT_S)
+            await write(message)
+
+        return signs_of_life.signs_of_life(write_slowly)
+
+    monkeypatch.setattr(consume, "signs_of_life", slow_signs)
+    monkeypatch.setattr(partition_reader, "SIGN_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(Line, "explains_delay", lambda *_: False)
+    await server.node.append(bytes(200))
+    failures = []
+    async with client_at(server, failures) as client:
+        records = client.consume(end=end, record_timeout_s=0.7 * TIMEOUT_S)
+        assert (await anext(records)).value == bytes(200)
