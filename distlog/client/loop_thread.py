@@ -81,7 +81,11 @@ class LoopThread:
         finally:
             if self._callbacks is not None and call.is_accepted:
                 self._callbacks.catch_up()
-        return call.outcome.result()
+        try:
+            return call.outcome.result()
+        finally:
+            # A cycle with the traceback would keep the caller's consumers until a collection.
+            del call
 
     def _interrupt(self, call: _Call[Any]) -> None:
         """End a call whose caller has got an exception, perhaps from a signal handler."""

@@ -53,6 +53,7 @@ from distlog.client.producing.authors import Author
 from distlog.client.producing.backlog import Backlog
 from distlog.client.producing.inputs import InputLoop
 from distlog.client.producing.losses import Loss
+from distlog.client.stored_errors import copy_of
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
@@ -618,7 +619,7 @@ class GroupSession:
                 if not collected.records:
                     await self._reach_end()
             if self._failure is not None:
-                raise self._failure
+                raise copy_of(self._failure)
         finally:
             self._waited_at = self._backlog.next_serial()
             self._waiting_count -= 1
@@ -629,7 +630,7 @@ class GroupSession:
             self._due.set()
         while not (self.is_closed or self.has_ended):
             if self._failure is not None:
-                raise self._failure
+                raise copy_of(self._failure)
             if self._has_undecided_loss():
                 await self._until_decided()
                 continue
@@ -809,8 +810,8 @@ class GroupSession:
         current = self._current
         if not losses or (current and current.is_in_progress) or self._has_undecided_loss():
             return
-        errors_by_serial = {loss.first_unhandled([self._inputs]): loss.error for loss in losses}
-        first_serial = min(errors_by_serial)
+        losses_by_serial = {loss.first_unhandled([self._inputs]): loss for loss in losses}
+        first_serial = min(losses_by_serial)
         partitions = [*self._held.values(), *self._lost.values()]
         # An input is affected if the first unhandled failure may be one of its results.
         starts = [held.pending.first_offset(lambda: first_serial) for held in partitions]
@@ -824,11 +825,22 @@ class GroupSession:
                     held.pending = PendingInputs()
         self._losses_seen_at = losses[-1].failed_at
         if is_affected:
-            raise errors_by_serial[first_serial]
+            loss = losses_by_serial[first_serial]
+            logger.warning(
+                "a consumer raises the error of a record that may be a result, because %s: to get "
+                "past its input, flush, store that input elsewhere, and then call commit(); give "
+                "records that are no results a client of their own (see 'Failed results' in the "
+                "manual) group=%r problem=%s",
+                loss.why_unhandled([self._inputs]),
+                self.group,
+                loss.error,
+            )
+            self._backlog.raised.add(loss.error)
+            raise copy_of(loss.error)
 
     def _note_skipped(self, losses: Sequence[Loss], before: float) -> None:
         """Count the inputs whose commit the failures before a serial do not prevent."""
-        problems: dict[tuple[TopicPartition, int], str] = {}
+        by_input: dict[tuple[TopicPartition, int], list[Loss]] = {}
         for loss in losses:
             for first, _ in loss.possible_results([self._inputs]):
                 ends = (
@@ -839,9 +851,9 @@ class GroupSession:
                 if earliest := min(ends, default=None):
                     (ended_at, offset), partition = earliest
                     if ended_at < before:
-                        problems[partition, offset] = str(loss.error)
-        for (partition, offset), problem in problems.items():
-            self._skipped.add(*partition, offset, problem)
+                        by_input.setdefault((partition, offset), []).append(loss)
+        for (partition, offset), handled in by_input.items():
+            self._skipped.add_handled(*partition, offset, handled, [self._inputs])
 
     # --- Transactions ---
 
@@ -1027,7 +1039,7 @@ class GroupSession:
         if not self._joined.is_set():
             await self._joined.wait()
         if self._failure is not None and not self.has_ended:
-            raise self._failure
+            raise copy_of(self._failure)
 
     def _start_task(self, work: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
         async def run() -> None:

@@ -15,7 +15,6 @@ from distlog.client.consuming.job import Job
 from distlog.client.consuming.skipped_inputs import SkippedInputs
 from distlog.client.producing.backlog import Backlog
 from distlog.client.producing.losses import Loss, SerialRange
-from distlog.errors import DistlogError
 
 
 class PendingJobs:
@@ -58,8 +57,8 @@ class PendingJobs:
         for job, ended_at in self._jobs.copy():
             await self._backlog.until_decided(ended_at, since=job.serial)
 
-    def take_settled(self) -> Iterator[tuple[Job, DistlogError | None]]:
-        """Remove and yield the jobs with settled results, each with the error of a failed one."""
+    def take_settled(self) -> Iterator[tuple[Job, Loss | None]]:
+        """Remove and yield the jobs with settled results, each with the loss of a failed one."""
         # The present serial excludes the jobs that other threads add meanwhile.
         oldest = min(self._backlog.next_serial(), self._backlog.oldest_serial())
         while self._jobs and self._jobs[0][1] < oldest:
@@ -68,21 +67,22 @@ class PendingJobs:
             if losses and self._backlog.undecided_serial(job.serial) < ended_at:
                 return
             self._jobs.popleft()
-            yield job, self._error_of(job, ended_at, losses) if losses else None
+            yield job, self._loss_of(job, ended_at, losses) if losses else None
 
-    def _error_of(self, job: Job, ended_at: int, losses: Sequence[Loss]) -> DistlogError | None:
-        """Return the error of a result that is lost.  Count the job if its failure is handled."""
+    def _loss_of(self, job: Job, ended_at: int, losses: Sequence[Loss]) -> Loss | None:
+        """Return an unhandled loss of a result.  Count the job if its losses are handled."""
 
         def is_during_job(serials: SerialRange) -> bool:
             return serials.first < ended_at and serials.last > job.serial
 
         for loss in losses:
             if any(map(is_during_job, loss.unhandled(job.loops))):
-                return loss.error
-        for loss in losses:
-            if any(map(is_during_job, loss.possible_results(job.loops))):
-                self._skipped.add(job.topic, job.partition, job.offset, str(loss.error))
-                break
+                return loss
+        handled = [
+            loss for loss in losses if any(map(is_during_job, loss.possible_results(job.loops)))
+        ]
+        if handled:
+            self._skipped.add_handled(job.topic, job.partition, job.offset, handled, job.loops)
         return None
 
     def take_all(self) -> Iterator[Job]:

@@ -52,6 +52,7 @@ from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import call_soon
 from distlog.client.monkey_patches import green_threads
 from distlog.client.producing.inputs import InputLoop
+from distlog.client.stored_errors import copy_of
 from distlog.errors import ProducerStopped, WorkerStuck
 
 logger = logging.getLogger("distlog.client.queues")
@@ -166,8 +167,8 @@ class Places:
             with contextlib.suppress(ValueError):
                 signal.signal(INTERRUPT_SIGNAL, signal.SIG_IGN)
                 signal.signal(INTERRUPT_SIGNAL, signal.SIG_DFL)
-        if self._error is not None and error is not self._error:
-            raise self._error from error
+        if self._error is not None and not isinstance(error, WorkerStuck):
+            raise copy_of(self._error) from error
 
     # --- The places ---
 

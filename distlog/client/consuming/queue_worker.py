@@ -46,6 +46,7 @@ from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.inputs import InputLoop
+from distlog.client.stored_errors import copy_of
 
 
 class QueueWorker:
@@ -170,7 +171,9 @@ class QueueWorker:
                     error = await task
         finally:
             places.close_place()
-        return error or session.failure
+        if error is None and session.failure is not None:
+            return copy_of(session.failure)
+        return error
 
     async def _serve(
         self,
@@ -305,7 +308,7 @@ class QueueWorker:
             finally:
                 session.demand.subtract(wanted_count)
         if job is None and session.failure is not None:
-            raise session.failure
+            raise copy_of(session.failure)
         return job
 
     def stop(self) -> None:

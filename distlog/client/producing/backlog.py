@@ -26,7 +26,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
-from weakref import ref
+from weakref import WeakSet, ref
 
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.authors import Author, Authors
@@ -81,6 +81,8 @@ class Backlog:
         self.losses: Sequence[Loss] = ()
         # The serial of the latest failure; 0 before the first one.
         self.failed_at = 0
+        # The errors of producers that a future or a consumer has raised as copies.
+        self.raised: WeakSet[DistlogError] = WeakSet()
         # Held to add a loss.  Reentrant, because a signal handler may call a stopped producer.
         self.lock = threading.RLock()
         # The outages whose retries are counted.  Usually empty, so acknowledgements cost nothing.

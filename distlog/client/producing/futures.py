@@ -83,6 +83,8 @@ class SyncRecordFuture(CallbackFuture[Result]):
             return super().result(timeout)
         except DistlogError:
             self._note_receipt()
+            # Otherwise the future and the traceback of its error form a cycle.
+            del self
             raise
 
     def exception(self, timeout: float | None = None) -> BaseException | None:

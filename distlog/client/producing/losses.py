@@ -139,6 +139,29 @@ class Loss(NamedTuple):
         """Return the lowest serial of `unhandled`; infinite if there is none."""
         return min((serials.first for serials in self.unhandled(loops, as_of)), default=math.inf)
 
+    def why_unhandled(self, loops: Container[InputLoop]) -> str:
+        """Tell the program why the failure does not count as handled."""
+        for author, serials in self.ranges.items():
+            receipt = self.receipts.by_author.get(author)
+            if receipt is None or serials.first < receipt.input_ended_at:
+                break
+            if serials.first >= self._handled_from(author, loops, math.inf):
+                continue
+            claims = self._claims_on(author, loops)
+            if any(claim.may_be_left for claim in claims):
+                return "catching the error does not handle it after take() or next()"
+            if claims and self.is_outage:
+                return "only an acknowledged retry for each record in work handles an outage"
+            return "the thread or task that produced the record has died of the error"
+        return "the code that produced the record did not receive the error before its input ended"
+
+    def is_retried(self, loops: Container[InputLoop]) -> bool:
+        """Tell whether these loops have written their failed records again."""
+        claims = [claim for author in self.ranges for claim in self._claims_on(author, loops)]
+        # The records of an author without any claim may be results too.
+        is_claimed = all(self.claims.get(author) for author in self.ranges)
+        return is_claimed and all(claim.written_count and claim.is_retried for claim in claims)
+
     def _handled_from(
         self, author: Author, loops: Container[InputLoop] | None, as_of: float
     ) -> float:

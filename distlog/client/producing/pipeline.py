@@ -44,6 +44,7 @@ from distlog.client.producing.window import (
     PendingBlock,
     Window,
 )
+from distlog.client.stored_errors import copy_of, drop_frames
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import Routing
@@ -78,6 +79,8 @@ RECORD_SIZE_MAX = 32 << 20
 FORM_SIZE_MAX = 80
 # At this interval, a producer that writes to other shards tells its home that its id is in use.
 KEEP_ALIVE_INTERVAL_S = 3600.0
+# At this interval, a stopped producer checks whether a future has raised its failure.
+RELEASE_INTERVAL_S = 0.5
 
 
 class Pipeline:
@@ -167,9 +170,12 @@ class Pipeline:
     @property
     def is_stop_known(self) -> bool:
         """Whether the producer has stopped, and a call, a future or a consumer has raised that."""
+        if self.failure is None:
+            return False
+        if self.unraised_failure is None or self.failure in self._backlog.raised:
+            return True
         # Raising an error extends its traceback.
-        is_raised = any(error.__traceback__ is not old for error, old in self._tracebacks.items())
-        return self.failure is not None and (is_raised or self.unraised_failure is None)
+        return any(error.__traceback__ is not old for error, old in self._tracebacks.items())
 
     @property
     def acknowledged_count(self) -> int:
@@ -443,6 +449,7 @@ class Pipeline:
     async def _drop_large_records(self, error: RecordTooLarge, sender: Sender) -> None:
         """Fail the refused record and all that are certainly too large, and keep the others."""
         assert sender.window.first_block is not None, "a block was refused"
+        drop_frames(error)
         size_max = min(error.size_max + FORM_SIZE_MAX, sender.window.first_block.largest_size - 1)
         # The node may still read blocks with the old sequences, so these need a new epoch.
         await self._begin_next_epoch()
@@ -466,6 +473,7 @@ class Pipeline:
 
     def _fail(self, error: DistlogError, failed: Sender | None = None) -> None:
         """Fail all unacknowledged records, and stop unless the program wants to go on."""
+        drop_frames(error)
         if self.stop_on_failure or isinstance(error, ProducerFenced):
             self.stop(error, failed)
         else:
@@ -487,6 +495,19 @@ class Pipeline:
             self._tracebacks[error] = error.__traceback__
             self._fail_windows(error, failed)
             self._on_stop(error)
+        self._release_when_known(error)
+
+    def _release_when_known(self, failure: DistlogError) -> None:
+        """Let go of the futures' errors once the stop is known.
+
+        A raised error keeps the variables of the program.  This method polls, because the program
+        or `gather` may raise a future's error without any call to the client.
+        """
+        if self.is_stop_known:
+            self._backlog.raised.add(failure)
+            self._tracebacks = {}
+        else:
+            self._loop.call_later(RELEASE_INTERVAL_S, self._release_when_known, failure)
 
     def _fail_windows(self, error: DistlogError, failed: Sender | None) -> None:
         """Fail all blocks.  `failed` is the sender that got the error; None if it concerns all."""
@@ -519,7 +540,7 @@ class Pipeline:
                 self.in_doubt_count += block.record_count
                 outcome: DistlogError = OutcomeUnknown(cause=str(error))
             elif self.failure is None or (is_own and index == 0):
-                outcome = error
+                outcome = copy_of(error)
             else:
                 outcome = stopped_by(error)
             block.contents.fail(outcome, receipts)
@@ -545,12 +566,13 @@ class Pipeline:
         self.last_failure = error
         return receipts
 
-    def note_receipt(self, caller: Caller) -> None:
-        """Note that a caller gets the error of `flush`, which stands for all failures so far."""
-        for receipts in self._receipts:
-            receipts.note(caller)
-        if self.failure is not None:
-            self.stop_receipts.note(caller)
+    def note_receipts(self, callers: Iterable[Caller]) -> None:
+        """Note that callers get the error of `flush`, which stands for all failures so far."""
+        for caller in callers:
+            for receipts in self._receipts:
+                receipts.note(caller)
+            if self.failure is not None:
+                self.stop_receipts.note(caller)
 
 
 def stopped_by(failure: DistlogError) -> ProducerStopped:

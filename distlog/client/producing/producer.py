@@ -60,6 +60,7 @@ from distlog.client.records import (
     stored_form,
     structured,
 )
+from distlog.client.stored_errors import copy_of, drop_frames
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord
 from distlog.errors import (
@@ -462,9 +463,8 @@ class Producer:
             error = self.pipeline.last_failure
         self.pipeline.unraised_failure = None
         if error is not None:
-            for caller in _callers_of_flush():
-                self.pipeline.note_receipt(caller)
-            raise error
+            self.pipeline.note_receipts(_callers_of_flush())
+            raise copy_of(error)
 
     async def close(self) -> None:
         """Flush, then stop.  If the call is cancelled, the flush still has about 5 s.
@@ -647,13 +647,14 @@ class Producer:
 
     def _fail_intake(self, error: DistlogError, count: int) -> None:
         """Fail the first `count` records of the intake."""
+        drop_frames(error)
         items = tuple(self.intake.items)[:count]
         records = [(serial, caller) for serial, _, _, caller in items]
         number = sum(window.record_count for window in self.pipeline.windows)
         receipts = self.pipeline.note_loss(records, number, self.pipeline.failure or error)
         for _, _, given, _ in items:
             if isinstance(given, Given) and given.offset.claim():
-                given.offset.fail(error, receipts)
+                given.offset.fail(copy_of(error), receipts)
             self.intake.pop()
         self._backlog.changed()
 
@@ -925,7 +926,7 @@ class Producer:
         pipeline = self.pipeline
         if pipeline.failure is not None:
             if isinstance(pipeline.failure, ClientForked):
-                raise pipeline.failure
+                raise copy_of(pipeline.failure)
             self._backlog.turn_down(pipeline.failure, pipeline.stop_receipts, pipeline.openers)
             pipeline.unraised_failure = None
             caller = current_caller()

@@ -268,7 +268,11 @@ class SyncGroupConsumer:
                 work.close()
             raise
         finally:
-            self._thread.call_soon(end)
+            if task is not None and task.done():
+                # A cycle with the task's error would keep this consumer until a collection.
+                task = None
+            else:
+                self._thread.call_soon(end)
 
 
 async def fix_bounds(session: GroupSession, callbacks: Callbacks) -> None:

@@ -26,6 +26,7 @@ from distlog.client.consuming.queue_places import (
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S, LoopThread, Work
+from distlog.client.stored_errors import copy_of
 
 # A worker with one place ends if a job hangs.  That job's retry waits this much longer, so that the
 # worker's replacement begins with the other jobs.
@@ -249,7 +250,7 @@ class SyncQueueWorker:
             finally:
                 session.demand.subtract(wanted_count)
         if job is None and session.failure is not None:
-            raise session.failure
+            raise copy_of(session.failure)
         return job
 
     def _wait_for_news(self, deadline_s: float) -> None:

@@ -7,6 +7,7 @@ from collections import OrderedDict, deque
 from typing import NamedTuple, Self
 
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
+from distlog.client.stored_errors import copy_of
 from distlog.errors import DistlogError
 
 # A reader gets every change while it is at most this far behind, in changes and in bytes of keys
@@ -69,7 +70,7 @@ class Changes:
         """Wait for the next change and return it; None at the end.  Safe to cancel."""
         while not (self._queue or self._merged):
             if self._failure is not None:
-                raise self._failure
+                raise copy_of(self._failure)
             if self._is_ended:
                 return None
             self._arrived.clear()

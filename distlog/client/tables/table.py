@@ -20,6 +20,7 @@ from typing import Any, Self
 from distlog.client.arguments import bytes_of, optional_number
 from distlog.client.dropping import when_dropped
 from distlog.client.loop_thread import call_soon
+from distlog.client.stored_errors import copy_of
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.load import TopicLoad
@@ -89,7 +90,7 @@ class TableView(Mapping[bytes, bytes]):
     def _records(self) -> dict[bytes, Record]:
         failure = self._follower.failure
         if failure is not None:
-            raise failure.with_traceback(None)
+            raise copy_of(failure)
         return self._follower.records
 
 

@@ -83,7 +83,7 @@ async def test_received_failure_is_committed(cluster, *, topic, pause_s):
 
 
 @one_node
-async def test_unreceived_failure_ends_loop(cluster):
+async def test_unreceived_failure_ends_loop(cluster, *, caplog):
     async with client_of(cluster) as client:
         await fill(client)
         for name, ignore in NOT_RECEIVED.items():
@@ -94,6 +94,7 @@ async def test_unreceived_failure_ends_loop(cluster):
                 with pytest.raises(DistlogError):
                     await anext(records)
             assert await committed(client, name) == 0, name
+    assert caplog.text.count("did not receive the error") == len(NOT_RECEIVED)
 
 
 async def next_by_wait(records):
@@ -340,3 +341,37 @@ async def test_turned_down_helper_is_logged(cluster, *, caplog):
         await closed.close()
         assert await is_finished(client, process)
     assert re.search(r"group='g' inputs=1 .* offset=2 .*it is closed", caplog.text)
+
+
+@pytest.mark.parametrize("is_retried", [True, False])
+@pytest.mark.parametrize("loop", ["group", "queue"])
+@one_node
+async def test_outage_is_explained(cluster, *, loop, is_retried, caplog):
+    async def process(_job=None):
+        await swallow(closed.produce(b"result"))
+        if is_retried:
+            await client.produce("small", b"result")
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        closed = await client.producer()
+        await closed.close()
+        if loop == "queue":
+            await client.queue(group="g", until_empty=True, attempts=1).run(process)
+        else:
+            await is_finished(client, process)
+    assert "without a record that failed" not in caplog.text
+    assert ("retries are acknowledged" in caplog.text) == is_retried
+    assert ("only an acknowledged retry" in caplog.text) != is_retried
+
+
+@one_node
+async def test_loop_with_take_is_told_the_remedy(cluster, *, caplog):
+    async with client_of(cluster) as client:
+        await fill(client)
+        records = client.consume(group="g")
+        await records.take(2)
+        await swallow(fail(client))
+        with pytest.raises(TopicNotFound):
+            await records.take(2)
+    assert re.search(r"after take\(\).* call commit\(\)", caplog.text)

@@ -1,0 +1,39 @@
+"""Copies of the errors that the client stores.
+
+Raising an error adds the program's frames to its traceback.  If the client kept that very error, it
+would keep the variables of those frames, and a consumer among them would never leave its group.
+"""
+
+from __future__ import annotations
+
+import copy
+from typing import TypeVar
+
+from distlog import errors
+
+Error = TypeVar("Error", bound=BaseException)
+
+
+def copy_of(error: Error) -> Error:
+    """Return an error to raise in place of a stored one, with the very same `__cause__`.
+
+    An exception of the program is returned itself, even if its class extends `DistlogError`.
+    """
+    if type(error).__module__ != errors.__name__:
+        return error
+    copied = copy.copy(error)
+    copied.__cause__ = error.__cause__
+    copied.__context__ = error.__context__
+    copied.__suppress_context__ = error.__suppress_context__
+    if hasattr(error, "__notes__"):
+        copied.__notes__ = list(error.__notes__)
+    return copied.with_traceback(error.__traceback__)
+
+
+def drop_frames(error: errors.DistlogError) -> None:
+    """Prepare a producer's error for storing.
+
+    The producer's own frames lead to futures and tasks, and so to the copies that these raise.
+    """
+    error.__traceback__ = None
+    error.__context__ = None
