@@ -8,7 +8,6 @@ import contextlib
 import inspect
 import math
 import threading
-import traceback
 from collections.abc import Callable, Generator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -26,6 +25,7 @@ from distlog.client.arguments import (
     topic_name,
     whole_number,
 )
+from distlog.client.consuming.reasons import reason_text
 from distlog.client.delays import DELAY_MAX_S
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S
 from distlog.client.producing.inputs import InputLoop
@@ -36,8 +36,6 @@ ACCEPT = log_pb2.JOB_ACTION_ACCEPT
 RETRY = log_pb2.JOB_ACTION_RETRY
 REJECT = log_pb2.JOB_ACTION_REJECT
 RETURN = log_pb2.JOB_ACTION_RETURN
-# The most characters of a reason that a dead letter keeps.
-REASON_LENGTH_MAX = 4096
 CONCURRENCY_MAX = 2000
 PREFETCH_MAX = 2000
 
@@ -390,7 +388,7 @@ class Job:
             InvalidRequest: The job has a different outcome already, or its worker is closed.
             DistlogError: The error that stopped the worker.
         """
-        return self._session.settle(self, Outcome(REJECT, 0, _text_of(reason)))
+        return self._session.settle(self, Outcome(REJECT, 0, reason_text(reason)))
 
     def give_back(self) -> Confirmation:
         """Return the job to the queue at once, without counting this attempt.
@@ -410,20 +408,7 @@ def retry_of(
 ) -> Outcome:
     delay_s = settings.delay_s(job.attempt) if delay_s is None else duration_s("delay_s", delay_s)
     _check_range("delay_s", delay_s, 0, DELAY_MAX_S)
-    return Outcome(RETRY, round(delay_s * 1000), _text_of(reason))
-
-
-def _text_of(reason: object) -> str:
-    """Return a reason that fits into a dead letter.
-
-    For an exception, that is its type and message, and then the end of its traceback.
-    """
-    if isinstance(reason, BaseException):
-        line = "".join(traceback.format_exception_only(reason))[: REASON_LENGTH_MAX // 2]
-        frames = "".join(traceback.format_tb(reason.__traceback__))
-        room = REASON_LENGTH_MAX - len(line)
-        reason = (line + frames[-room:]).rstrip()
-    return str(reason).encode(errors="backslashreplace").decode()[:REASON_LENGTH_MAX]
+    return Outcome(RETRY, round(delay_s * 1000), reason_text(reason))
 
 
 class Confirmation:
