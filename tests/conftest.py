@@ -143,10 +143,13 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", marker)
 
 
-def pytest_report_header() -> str:
+def pytest_report_header(config: pytest.Config) -> list[str]:
     # Nodes reserve disk space, so many tests fail on a nearly full disk.
     place = tempfile.gettempdir()
-    return f"space: {shutil.disk_usage(place).free / (1 << 30):.1f} GiB free in {place}"
+    lines = [f"space: {shutil.disk_usage(place).free / (1 << 30):.1f} GiB free in {place}"]
+    if is_bare(config):
+        lines.append("running the quick tests, as `make test` does: about 5 minutes on two cores")
+    return lines
 
 
 @pytest.hookimpl(wrapper=True)
