@@ -39,6 +39,8 @@ CLUSTER_SETTINGS = {
     "election_timeout_max_s": "0.6",
     "heartbeat_interval_s": "0.08",
 }
+# With one of these settings, the test itself says how its nodes form a cluster.
+FORMING = frozenset(("bootstrap", "expect", "join", "peers", "serf_join"))
 # A fault waits this long if the nodes need TLS or a login, and so do not show their progress.
 # A leader holds the commit of the last write back for 5 ms.
 COMMIT_WAIT_S = 0.01
@@ -77,9 +79,13 @@ class Cluster:
         self.names = tuple(name for names in self.shards for name in names)
         own = SETTINGS | (CLUSTER_SETTINGS if node_count > 1 else {})
         self._settings = own | {name: _text(name, value) for name, value in settings.items()}
+        # Whether the nodes of each shard find each other by Serf, and not by a list of peers.
+        self._has_serf = settings.get("discovery") == "serf" and FORMING.isdisjoint(settings)
+        self._uses = (*USES, "serf_listen") if self._has_serf else USES
+        uses = (*self._uses, RELAY)
         # By node name and purpose.  A socket that is bound but does not listen reserves its port:
         # the system gives it to nobody else, but the node can still use it.
-        self._ports = {(name, use): _bound() for name in self.names for use in (*USES, RELAY)}
+        self._ports = {(name, use): _bound() for name in self.names for use in uses}
         self._places = {key: port.getsockname() for key, port in self._ports.items()}
         if not _can_share(self._places["n1", "listen"]):
             # On macOS a reserved port would keep the node out too, so release the ports.
@@ -650,16 +656,21 @@ class Cluster:
         return self._address(name, RELAY if self._has_relays else "peer_listen")
 
     def _settings_of(self, name: str) -> dict[str, str]:
-        own = {use: self._address(name, use) for use in USES} | {"node_id": name}
+        own = {use: self._address(name, use) for use in self._uses} | {"node_id": name}
         shard = self._shard_of(name)
         members = self.shards[shard]
+        if self._has_serf:
+            own["serf_join"] = ",".join(self._address(each, "serf_listen") for each in members)
         if name in self._wiped:
             own["join"] = ",".join(self.address_of(each) for each in members if each != name)
+            own["peer_advertise"] = self._peer_address(name)
+        elif len(members) > 1 and self._has_serf:
+            own["expect"] = str(len(members))
             own["peer_advertise"] = self._peer_address(name)
         elif len(members) > 1:
             peers = (f"{each}={self._peer_address(each)}" for each in members)
             own["peers"] = ",".join(peers)
-        elif len(self.shards) > 1:
+        elif len(self.shards) > 1 or self._has_serf:
             # Otherwise a single node does not open its peer port.
             own["bootstrap"] = "true"
             own["peer_advertise"] = self._peer_address(name)
