@@ -286,7 +286,21 @@ def processes_here() -> Iterator[tuple[int, list[str]]]:
                 yield int(entry.name), os.fsdecode((entry / "cmdline").read_bytes()).split("\0")
 
 
+def find_distlog() -> None:
+    """Put distlog on the PATH, in case nobody has activated its virtual environment.
+
+    The environment of the runner comes first, and the clone's .venv last.
+    """
+    directories = [*os.get_exec_path(), str(Path(".venv/bin").absolute())]
+    for pid, (interpreter, *_) in processes_here():
+        directory = Path(interpreter).absolute().parent
+        if pid == os.getppid() and (directory / "distlog").is_file():
+            directories.insert(0, str(directory))
+    os.environ["PATH"] = os.pathsep.join(directories)
+
+
 def main() -> None:
+    find_distlog()
     match sys.argv[1:]:
         case ["node", node_id, start, up, *flags]:
             run_node(LocalNode(node_id, flags), start, up)

@@ -151,6 +151,18 @@ def test_last_line_shows_next_command(up: Up) -> None:
     assert len(usual) <= 15, lines
 
 
+@pytest.mark.parametrize("runner", ["honcho", pytest.param("foreman", marks=needs_foreman)])
+def test_runner_needs_no_active_environment(up: Up, runner: str) -> None:
+    scripts = Path(sysconfig.get_path("scripts"))
+    if runner == "honcho":
+        runner = str(scripts / runner)
+    else:
+        (up.directory / ".venv").symlink_to(scripts.parent)
+    path = ":".join(each for each in os.get_exec_path() if not Path(each, "distlog").exists())
+    with up.start("n1", runner=runner, PATH=path, DISTLOG_LOG_LEVEL="info") as process:
+        lines_until(process, "looking for the other nodes")
+
+
 def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
     with up_tls.start() as process:
         lines = lines_until(process, "Next, in another shell")
