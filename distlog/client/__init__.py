@@ -75,7 +75,9 @@ from distlog.client.identity import Identity
 from distlog.client.move_admin import MovedTopic, MovePlan, MoveStatus
 from distlog.client.producing.producer import Producer
 from distlog.client.queue_admin import (
+    ChangedJob,
     JobPage,
+    JobRef,
     QueueDescription,
     QueueMember,
     QueuePartition,
@@ -127,6 +129,7 @@ __all__ = [
     "NULL",
     "Batch",
     "Change",
+    "ChangedJob",
     "Client",
     "ClientQuota",
     "Confirmation",
@@ -143,6 +146,7 @@ __all__ = [
     "Identity",
     "Job",
     "JobPage",
+    "JobRef",
     "LogLine",
     "Member",
     "Membership",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import logging
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -21,6 +21,7 @@ from distlog.client.arguments import (
     Configs,
     Duration,
     Moment,
+    bytes_of,
     check_integers,
     check_texts,
     check_type,
@@ -54,11 +55,14 @@ from distlog.client.node_admin import leave_cluster, membership_of_node, status_
 from distlog.client.producing.partitioning import KnownPartitions
 from distlog.client.queue_admin import (
     JOB_COUNT_MAX,
+    ChangedJob,
     JobPage,
+    JobRef,
     QueueAdmin,
     QueueDescription,
     QueueSummary,
     RedriveResult,
+    UnfinishedJob,
 )
 from distlog.client.quota_admin import ClientQuota, QuotaAdmin, QuotaUsage
 from distlog.client.responses import (
@@ -223,6 +227,11 @@ class AdminMethods:
         return await self._describe(self._routing, topic, prefer)
 
     async def _describe(self, routing: Routing, topic: str, prefer: str = "") -> TopicRange:
+        return topic_range_of((await self._description(routing, topic, prefer)).topic)
+
+    async def _description(
+        self, routing: Routing, topic: str, prefer: str = ""
+    ) -> log_pb2.DescribeTopicResponse:
         request = log_pb2.DescribeTopicRequest(topic=topic_name(topic))
         response: log_pb2.DescribeTopicResponse = await retries.read(
             routing,
@@ -231,7 +240,18 @@ class AdminMethods:
             prefer,
             at_any_shard=True,
         )
-        return topic_range_of(response.topic)
+        return response
+
+    async def has_ordered_queue(self, topic: str = "") -> bool:
+        """Return whether an ordered queue reads a topic.  More partitions would break its order.
+
+        Args:
+            topic: The name of the topic.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+        """
+        return (await self._description(self._routing, topic)).has_ordered_queue
 
     async def _placement(self, topic: str) -> Placement:
         """Ask for the id and the partitions of a topic.  Some of its shards may be down."""
@@ -636,7 +656,9 @@ class AdminMethods:
         check_texts(group=group)
         return await self._queue_admin.describe(group, self._deadline())
 
-    async def list_jobs(self, group: str, *, count_max: int = 100, cursor: str = "") -> JobPage:
+    async def list_jobs(
+        self, group: str, *, count_max: int = 100, cursor: str = "", key: bytes | None = None
+    ) -> JobPage:
         """Return a page of a queue's jobs that are running, retried or delayed, or block a key.
 
         Jobs that have failed before come first, and delayed jobs last.  The list has only the
@@ -646,6 +668,8 @@ class AdminMethods:
             group: The name of the queue.
             count_max: The most jobs to return, from 1 to 200.
             cursor: The `cursor` of the previous page; "" for the first page.
+            key: Return only the jobs with this key.  The client searches the list, so the call
+                takes long if the queue has very many delayed jobs.
 
         Raises:
             GroupNotFound: The queue does not exist.
@@ -653,8 +677,101 @@ class AdminMethods:
         check_texts(group=group, cursor=cursor)
         if not 1 <= whole_number("count_max", count_max) <= JOB_COUNT_MAX:
             raise InvalidRequest("count_max", f"must be from 1 to {JOB_COUNT_MAX}, not {count_max}")
-        request = log_pb2.ListJobsRequest(group=group, count_max=count_max, cursor=cursor)
-        return await self._queue_admin.list_jobs(request, self._deadline())
+        if key is None:
+            return await self._queue_admin.list_jobs(group, count_max, cursor, self._deadline())
+        key = bytes_of(key, "key")
+        return await self._queue_admin.find_jobs(group, key, count_max, cursor, self._deadline)
+
+    async def retry_jobs(
+        self, group: str, jobs: Iterable[JobRef | UnfinishedJob]
+    ) -> Sequence[ChangedJob]:
+        """End the delay of retried or delayed jobs.  Each keeps its attempts and its place.
+
+        Args:
+            group: The name of the queue.
+            jobs: As for `cancel_jobs`.
+
+        Returns:
+            The result for each job, in order.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+            InvalidRequest: A job does not exist, has another key, has failed for good, or is a
+                Celery task with a future `eta`.
+        """
+        check_texts(group=group)
+        change = log_pb2.JOB_CHANGE_RETRY
+        return await self._queue_admin.change_jobs(group, change, jobs, self._deadline)
+
+    async def retry_all_jobs(self, group: str) -> int:
+        """End the delay of all jobs that wait for a retry, but not of those that never ran.
+
+        Args:
+            group: The name of the queue.
+
+        Returns:
+            The number of these jobs.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+        """
+        check_texts(group=group)
+        return await self._queue_admin.retry_all(group, self._deadline)
+
+    async def cancel_jobs(
+        self, group: str, jobs: Iterable[JobRef | UnfinishedJob], *, dead_letter: bool = False
+    ) -> Sequence[ChangedJob]:
+        """Finish jobs without running them.  Their records stay in the topic.
+
+        A running job does not change, so check the results.  To catch a job that runs again and
+        again, pause its queue first.
+
+        Args:
+            group: The name of the queue.
+            jobs: References, or jobs from `list_jobs`.  They are sent 200 at a time, so after an
+                error some may have changed.
+            dead_letter: Whether each job becomes a dead letter, which a redrive would run.
+
+        Returns:
+            The result for each job, in order.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+            InvalidRequest: A job does not exist or has another key, or the queue has no topic for
+                the dead letters.
+        """
+        check_texts(group=group)
+        change = log_pb2.JOB_CHANGE_CANCEL
+        if flag("dead_letter", dead_letter):
+            change = log_pb2.JOB_CHANGE_DEAD_LETTER
+        return await self._queue_admin.change_jobs(group, change, jobs, self._deadline)
+
+    async def pause_queue(self, group: str) -> None:
+        """Make a queue hand out no jobs until `resume_queue`.  Workers finish those they have.
+
+        The first pause raises the cluster level, so nodes cannot go back to an older version.
+
+        Args:
+            group: The name of the queue.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+            UpgradeNeeded: A node does not support pauses yet.  Stop the workers instead.
+        """
+        check_texts(group=group)
+        await self._queue_admin.set_pause(group, self._deadline(), is_paused=True)
+
+    async def resume_queue(self, group: str) -> None:
+        """End the pause of a queue, if it has one.
+
+        Args:
+            group: The name of the queue.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+        """
+        check_texts(group=group)
+        await self._queue_admin.set_pause(group, self._deadline(), is_paused=False)
 
     async def configure_queue(
         self, group: str, configs: Mapping[str, object] | None = None

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.queue_pause import pause_configs
+from distlog.client.arguments import key_of, list_of, optional_number, topic_name, whole_number
 from distlog.client.group_values import OffsetReset, reset_of
 from distlog.client.transaction_admin import values_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import Routing
-from distlog.errors import GroupNotFound
+from distlog.errors import GroupNotFound, InvalidRequest
 
-# The most jobs in one page.
+logger = logging.getLogger("distlog.client")
+
+# The most jobs in one page, and in one request for a change.
 JOB_COUNT_MAX = 200
 
 _attempt = partial(feature_attempt, stub="queues", feature="Queues")
@@ -43,6 +48,7 @@ class QueueSummary:
             are refused, and the delayed jobs of Kafka's producers may come late.
         is_ordered: Whether the queue runs the jobs of each key in order.
         blocked_count: How many of the waiting jobs are behind an earlier job of their key.
+        is_paused: Whether the queue is paused, and so hands out no jobs.
     """
 
     name: str
@@ -58,6 +64,7 @@ class QueueSummary:
     delay_fullness: float = field(default=0.0, kw_only=True)
     is_ordered: bool = field(default=False, kw_only=True)
     blocked_count: int = field(default=0, kw_only=True)
+    is_paused: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,11 +122,14 @@ class QueueDescription(QueueSummary):
         configs: The settings, by Kafka's names.
         workers: The workers of the queue.
         partitions: The jobs in each partition.
+        pause_raises_level: Whether a pause would raise the cluster level, after which nodes
+            cannot go back to an older version.
     """
 
     configs: Mapping[str, str]
     workers: tuple[QueueMember, ...]
     partitions: tuple[QueuePartition, ...]
+    pause_raises_level: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +152,9 @@ class UnfinishedJob:
         blocked_count: The number of later jobs of its key, in an ordered queue.
         task_name: The name of a Celery task; otherwise "".
         task_id: The id of a Celery task; otherwise "".
+        key: The key of the job's record; None if it has none, or if the key is not known.
+        is_key_known: False if the key has more than 4096 bytes, or if the record was not quick to
+            read, as from an object store.
     """
 
     topic: str
@@ -155,6 +168,8 @@ class UnfinishedJob:
     blocked_count: int
     task_name: str
     task_id: str
+    key: bytes | None = field(default=None, kw_only=True)
+    is_key_known: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,11 +180,54 @@ class JobPage:
         jobs: The jobs of this page.
         cursor: Pass it to `list_jobs` for the next page; "" on the last page.
         time_ms: The leader's time, with which it compares `due_ms`.
+        unknown_key_count: How many jobs a search by key has left out because their keys are not
+            known.
     """
 
     jobs: tuple[UnfinishedJob, ...]
     cursor: str
     time_ms: int
+    unknown_key_count: int = field(default=0, kw_only=True)
+
+
+@dataclass(frozen=True, slots=True)
+class JobRef:
+    """Names a job to retry or to cancel.
+
+    Attributes:
+        topic: The name of the topic.
+        partition: The number of the partition.
+        offset: The offset of the job's record.
+        key: If given, a job with another key is refused.  A restore, or a failover to a standby,
+            can give the offset to another job.
+        attempt_count: If given, a retry does nothing once the job has had more attempts.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    key: bytes | None = None
+    attempt_count: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedJob:
+    """The result of retrying or cancelling one job.
+
+    Attributes:
+        topic: The name of the topic.
+        partition: The number of the partition.
+        offset: The offset of the job's record.
+        result: "done"; "running" if a worker has the job; or "finished" if the job has run, was
+            cancelled before, or is gone.  A running or finished job has not changed.
+        warning: For a cancelled Celery task, explains that its result stays pending; otherwise "".
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    result: str
+    warning: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,17 +268,96 @@ class QueueAdmin:
         return QueueDescription(
             **_summary(found.queue),
             configs=dict(sorted(found.configs.items())),
+            pause_raises_level=found.pause_raises_level,
             workers=tuple(QueueMember(**values_of(QueueMember, each)) for each in found.workers),
             partitions=tuple(
                 QueuePartition(**values_of(QueuePartition, each)) for each in found.partitions
             ),
         )
 
-    async def list_jobs(self, request: log_pb2.ListJobsRequest, deadline: Deadline) -> JobPage:
+    async def list_jobs(
+        self, group: str, count_max: int, cursor: str, deadline: Deadline
+    ) -> JobPage:
+        request = log_pb2.ListJobsRequest(group=group, count_max=count_max, cursor=cursor)
         attempt = _attempt("ListJobs", request, feature="Lists of jobs")
         page = await retries.at_leader(self._routing, attempt, deadline)
-        jobs = tuple(UnfinishedJob(**values_of(UnfinishedJob, each)) for each in page.jobs)
-        return JobPage(jobs, page.cursor, page.time_ms)
+        return JobPage(tuple(map(_unfinished_job, page.jobs)), page.cursor, page.time_ms)
+
+    async def find_jobs(
+        self, group: str, key: bytes, count_max: int, cursor: str, deadline: Callable[[], Deadline]
+    ) -> JobPage:
+        """Fill a page with the jobs of one key.  `deadline` returns the deadline of one request."""
+        jobs: tuple[UnfinishedJob, ...] = ()
+        unknown_count = 0
+        page_size = JOB_COUNT_MAX
+        while True:
+            page = await self.list_jobs(group, page_size, cursor, deadline())
+            matches = [index for index, job in enumerate(page.jobs) if job.key == key]
+            room = count_max - len(jobs)
+            if len(matches) > room:
+                # Only a shorter page has the cursor of the first job that does not fit.
+                page_size = matches[room]
+                continue
+            jobs += tuple(page.jobs[index] for index in matches)
+            unknown_count += sum(not job.is_key_known for job in page.jobs)
+            cursor = page.cursor
+            page_size = JOB_COUNT_MAX
+            if len(jobs) == count_max or not cursor:
+                return JobPage(jobs, cursor, page.time_ms, unknown_key_count=unknown_count)
+
+    async def change_jobs(
+        self,
+        group: str,
+        change: log_pb2.JobChange,
+        jobs: Iterable[JobRef | UnfinishedJob],
+        deadline: Callable[[], Deadline],
+    ) -> Sequence[ChangedJob]:
+        """Change any number of jobs.  `deadline` returns the deadline of one request."""
+        refs = _ref_messages(jobs)
+        changed = []
+        for first in range(0, len(refs), JOB_COUNT_MAX):
+            part = refs[first : first + JOB_COUNT_MAX]
+            if change == log_pb2.JOB_CHANGE_RETRY:
+                await self._add_attempt_counts(group, part, deadline())
+            request = log_pb2.ChangeJobsRequest(group=group, change=change, jobs=part)
+            for job, answer in zip(part, await self._change(request, deadline()), strict=True):
+                place = job.topic, job.partition, job.offset
+                changed.append(ChangedJob(*place, answer.result, answer.warning))
+                if answer.warning:
+                    logger.warning("cancelled the job %s:%d:%d, but %s", *place, answer.warning)
+        return changed
+
+    async def _add_attempt_counts(
+        self, group: str, jobs: Sequence[log_pb2.JobRef], deadline: Deadline
+    ) -> None:
+        """Make a retry safe to repeat.  After a lost answer, it could spend a second attempt."""
+        if lacking := [job for job in jobs if not job.HasField("attempt_count")]:
+            request = log_pb2.ChangeJobsRequest(
+                group=group, change=log_pb2.JOB_CHANGE_RETRY, jobs=lacking, dry_run=True
+            )
+            for job, answer in zip(lacking, await self._change(request, deadline), strict=True):
+                job.attempt_count = answer.attempt_count
+
+    async def _change(self, request: log_pb2.ChangeJobsRequest, deadline: Deadline) -> Any:
+        attempt = _attempt("ChangeJobs", request, feature="Retries and cancellations of jobs")
+        return (await retries.at_leader(self._routing, attempt, deadline)).jobs
+
+    async def retry_all(self, group: str, deadline: Callable[[], Deadline]) -> int:
+        count = 0
+        cursor = ""
+        while True:
+            page = await self.list_jobs(group, JOB_COUNT_MAX, cursor, deadline())
+            jobs = [job for job in page.jobs if job.state == "retried"]
+            changed = await self.change_jobs(group, log_pb2.JOB_CHANGE_RETRY, jobs, deadline)
+            count += sum(each.result == "done" for each in changed)
+            cursor = page.cursor
+            # A million delayed jobs may follow, but no retried job.
+            if not cursor or page.jobs[-1].state == "delayed":
+                return count
+
+    async def set_pause(self, group: str, deadline: Deadline, *, is_paused: bool) -> None:
+        with pause_configs(is_paused=is_paused) as configs:
+            await self.configure(group, configs, deadline)
 
     async def configure(self, group: str, configs: Mapping[str, str], deadline: Deadline) -> bool:
         request = log_pb2.ConfigureQueueRequest(group=group, configs=configs)
@@ -255,6 +392,32 @@ class QueueAdmin:
             ends = dict(step.ends)
             if not ends:
                 return total
+
+
+def _unfinished_job(message: log_pb2.UnfinishedJob) -> UnfinishedJob:
+    values = values_of(UnfinishedJob, message)
+    if not message.HasField("key"):
+        del values["key"]
+    return UnfinishedJob(**values)
+
+
+def _ref_messages(jobs: Iterable[Any]) -> Sequence[log_pb2.JobRef]:
+    """Check the argument `jobs`.  Raises TypeError and InvalidRequest."""
+    messages = []
+    for job in list_of("jobs", jobs, JobRef):
+        partition = whole_number("partition", job.partition)
+        attempt_count = optional_number("attempt_count", job.attempt_count)
+        if max(partition, attempt_count or 0) >= 1 << 32:
+            raise InvalidRequest("jobs", "a partition and an attempt count must be below 2^32")
+        message = log_pb2.JobRef(
+            topic=topic_name(job.topic),
+            partition=partition,
+            offset=whole_number("offset", job.offset),
+            key=key_of(job.key),
+            attempt_count=attempt_count,
+        )
+        messages.append(message)
+    return messages
 
 
 def _summary(message: log_pb2.QueueSummary) -> dict[str, Any]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import msgspec
 
+from distlog.base.display import names_text
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.peers import Peers
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
@@ -43,6 +45,7 @@ from distlog.state.commands import (
     TrimTopic,
     encode_entry,
 )
+from distlog.state.metadata.queue_metadata import ordered_queues_of
 from distlog.state.results import (
     PartitionsAdded,
     TopicConfigured,
@@ -56,8 +59,11 @@ from distlog.state.settings import (
     TopicSettings,
 )
 from distlog.state.shards.table import topic_key
+from distlog.state.topics import Topic
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
+
+logger = logging.getLogger("distlog.consensus.queues")
 
 # The time for a command on another shard.  The ports' timeouts are longer.
 FORWARD_TIMEOUT_S = 8.0
@@ -133,7 +139,20 @@ class ClusterAdmin:
         added: PartitionsAdded = await self._writes.execute(
             lambda: self._addition(name, partition_count, shards, allow_split)
         )
+        self._warn_of_order(self._attachment.state.topic_by_name(name))
         return added
+
+    def _warn_of_order(self, topic: Topic | None) -> None:
+        """Log a warning if an ordered queue reads a topic that has got more partitions."""
+        state = self._attachment.state
+        if topic is not None and (queues := sorted(ordered_queues_of(state, topic))):
+            logger.warning(
+                "the topic of an ordered queue has got more partitions, so new jobs of a key can "
+                "overtake its old ones: stop the producers until these are finished "
+                "topic=%s groups=%s",
+                topic.name,
+                names_text(queues),
+            )
 
     def _addition(
         self, name: str, partition_count: int, shards: str, allow_split: bool
@@ -315,6 +334,8 @@ class ClusterAdmin:
                 if isinstance(command, ConfigureQueue) and applied_index:
                     self._require_same_topics(command.queue, applied_index)
                 result = await self._writes.execute(lambda: self._placed(command))
+                if isinstance(command, AddPartitions):
+                    self._warn_of_order(self._attachment.state.topic_by_id(command.topic_id))
                 return result.start_offset if isinstance(result, TopicTrimmed) else 0
             case CreateDefaultTopic(name):
                 count, retention = self.topic_defaults

@@ -10,6 +10,7 @@
     queues                 hands out and settles jobs
     queue_admin            describes and changes queues
     queues_across_shards   describes the parts of a queue on all shards together
+    job_changes            retries and cancels single jobs
     schemas                judges new schemas
     decoder                decodes records by their schemas
     shards                 the other shards, and the cluster metadata
@@ -42,6 +43,7 @@ from distlog.cluster.peers import Peers
 from distlog.cluster.queues.across_shards import QueuesAcrossShards
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
+from distlog.cluster.queues.job_changes import JobChanges
 from distlog.cluster.queues.job_list import JobList
 from distlog.cluster.queues.queue_admin import QueueAdmin
 from distlog.cluster.queues.redrive import Redrive
@@ -190,6 +192,7 @@ class ReplicatedLog:
             self.queue_admin,
             JobList(self.queues, self.clock),
         )
+        self.job_changes = JobChanges(attachment, self.reads, self.shards, self.queues, self.clock)
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)
         self.moves = Moves(
             attachment,

@@ -38,6 +38,10 @@ CREATE = Action.CREATE
 ADMINISTER = Action.ADMINISTER
 
 
+# Makes an operation administrative, whatever rights it needs.
+AUDITED = True
+
+
 class Operation(Enum):
     """One row of the table: a title, and the action that the caller needs on each resource."""
 
@@ -73,8 +77,10 @@ class Operation(Enum):
     WORK = ("take and settle jobs of a queue", {On.GROUP: CONSUME, On.TOPIC: CONSUME})
     # The errors of jobs can hold their data.
     LIST_JOBS = ("list the jobs of a queue", {On.GROUP: CONSUME, On.LISTED_TOPIC: CONSUME})
+    # A worker can finish jobs already, so its rights suffice.
+    CHANGE_JOBS = ("retry or cancel jobs", {On.GROUP: CONSUME, On.TOPIC: CONSUME}, AUDITED)
     # The topic is that of the dead letters.
-    CONFIGURE_QUEUE = ("configure a queue", {On.GROUP: ADMINISTER, On.TOPIC: PRODUCE})
+    CONFIGURE_QUEUE = ("configure or pause a queue", {On.GROUP: ADMINISTER, On.TOPIC: PRODUCE})
 
     USE_TRANSACTION = ("use a transactional id", {On.TRANSACTION: PRODUCE})
     ADD_TOPICS = ("add topics to a transaction", {On.TRANSACTION: PRODUCE, On.TOPIC: PRODUCE})
@@ -113,12 +119,12 @@ class Operation(Enum):
     MANAGE_ACCESS = ("read or change rules and users", {On.CLUSTER: ADMINISTER})
     BACK_UP = ("take a backup", {On.CLUSTER: ADMINISTER, On.ALL_TOPICS: CONSUME})
 
-    def __init__(self, title: str, rights: dict[On, Action]) -> None:
+    def __init__(self, title: str, rights: dict[On, Action], is_audited: bool = False) -> None:
         self.title = title
         self.rights = rights
         self.needs_permission = bool(rights)
         # The node catches up with the leader before it checks an administrative operation, and the
         # audit log records the operation.
-        self.is_administrative = bool({ADMINISTER, CREATE} & set(rights.values()))
+        self.is_administrative = is_audited or bool({ADMINISTER, CREATE} & set(rights.values()))
         # Computed once, because every write of records needs it.
         self.topic_action = rights.get(On.TOPIC) or rights.get(On.ALL_TOPICS)

@@ -3,7 +3,7 @@
 from playwright.async_api import expect
 
 from distlog.client import Rule
-from tests.page.browser import HTML, at_follower, follow, needs_chromium, shows
+from tests.page.browser import HTML, at_follower, follow, needs_chromium, press, shows
 
 pytestmark = needs_chromium
 
@@ -52,6 +52,48 @@ def test_queue_shows_why_its_jobs_fail(make_cluster):
         await follow(page, "First")
         await follow(page, "mail · 0 · 0")
         await expect(page.locator(".record pre").last).to_have_text("first")
+
+    at_follower(make_cluster(), story)
+
+
+def test_operator_cancels_a_blocking_job(make_cluster):
+    async def story(page, client):
+        dialog = page.get_by_role("dialog")
+        rows = section(page, "Jobs").locator("tbody tr")
+        await fail_some(client)
+        await client.produce("mail", b"reminder", key=HTML.encode(), delay_s=3600)
+        await page.goto("/queues/senders")
+        await expect(page.locator(".heading .badge")).to_have_text(["ordered"])
+        await expect(rows.locator(".job-key")).to_have_text(["ann", HTML])
+        async with client.queue("mail", group="senders") as jobs:
+            await press(page, "Retry all")
+            await press(dialog, "Retry now")
+            job = await anext(jobs)
+            assert (job.value, job.attempt) == (b"first", 2)
+            await job.retry(600, "it is junk")
+            await shows(page, "it is junk")
+
+            await press(rows.first, "Cancel")
+            await expect(dialog).to_contain_text("Its key goes on with 2 blocked jobs")
+            await press(dialog, "Cancel job")
+            assert (await anext(jobs)).value == b"second"
+            await expect(rows.first.locator("td")).to_contain_text(["mail · 0 · 1", "running"])
+
+            await press(page, "Pause")
+            await dialog.get_by_label("raises the cluster level").check()
+            await press(dialog, "Pause")
+            await expect(page.locator(".heading .badge")).to_have_text(["ordered", "paused"])
+            await press(rows.last, "Retry")
+            await press(dialog, "Retry now")
+            await press(page, "Resume")
+            await press(dialog, "Resume")
+            assert (await anext(jobs)).value == b"reminder"
+
+        await page.goto("/topics/mail")
+        await follow(page, "Settings")
+        await page.locator("[name=partitions]").fill("4")
+        await press(page, "Save")
+        await expect(dialog).to_contain_text("An ordered queue reads this topic")
 
     at_follower(make_cluster(), story)
 

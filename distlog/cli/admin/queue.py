@@ -1,31 +1,40 @@
 """Manage queues and Kafka's share groups.
 
-Count and list their jobs, change their settings, and send their dead letters back.
+List, retry or cancel their jobs, pause them, change their settings, and send dead letters back.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, duration_text, printable
+from distlog.base.queue_pause import has_pause
+from distlog.cli.admin import queue_jobs
 from distlog.cli.admin.resets import add_reset_arguments, check_reset, run_reset
-from distlog.cli.common.arguments import add_action, count
-from distlog.cli.common.connecting import ActionResult, print_action
-from distlog.cli.common.terminal import UNKNOWN, table
-from distlog.errors import InvalidRequest
+from distlog.cli.common.arguments import add_action
+from distlog.cli.common.connecting import ActionResult, connected, print_action
+from distlog.cli.common.terminal import (
+    UNKNOWN,
+    add_yes_argument,
+    is_confirmed,
+    is_terminal,
+    table,
+)
+from distlog.errors import InvalidRequest, ShardUnavailable
 
 if TYPE_CHECKING:
-    from distlog.client import Client, QueueDescription, QueuePartition, QueueSummary, UnfinishedJob
+    from distlog.client import Client, QueueDescription, QueuePartition, QueueSummary
 
 EXAMPLES = ("distlog queue list", "distlog queue describe mail", "distlog queue redrive mail")
 COUNT_COLUMNS = ("WAITING", "LOCKED", "DELAYED", "DEAD", "OLDEST")
-PAGE_SIZE_MAX = 200
-# The table shows this many characters of an error's first line.
-ERROR_LENGTH_MAX = 200
+RAISES_LEVEL = (
+    "the first pause raises the cluster level, so no node can go back to an older version"
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -43,16 +52,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     jobs = named(
         "jobs", "show the jobs that are running, retried or delayed, or block a key, with errors"
     )
-    jobs.add_argument(
-        "--limit",
-        type=page_size,
-        default=50,
-        metavar="N",
-        help=f"show at most this many jobs, from 1 to {PAGE_SIZE_MAX} (default 50)",
-    )
-    jobs.add_argument(
-        "--cursor", default="", help="continue the list where the previous page has ended"
-    )
+    queue_jobs.add_list_arguments(jobs)
+    queue_jobs.add_retry_arguments(named("retry", "run retried or delayed jobs now", "jobs:0:17"))
+    cancel = named("cancel", "finish jobs without running them", "jobs:0:17")
+    queue_jobs.add_cancel_arguments(cancel)
+    add_yes_argument(named("pause", "hand out no jobs; workers finish those that they have"))
+    named("resume", "end the pause of a queue")
     configure = named(
         "configure", "create a queue, or change its settings", "share.delivery.count.limit=10"
     )
@@ -63,6 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SETTING=VALUE",
         help="`distlog queue describe` lists the settings; an empty value restores Kafka's default",
     )
+    add_yes_argument(configure)
     redrive = named(
         "redrive",
         "send the dead letters of a queue back; consumer groups of its topics see these records "
@@ -92,17 +98,32 @@ def setting(text: str) -> tuple[str, str]:
     return name, value
 
 
-def page_size(text: str) -> int:
-    if not 1 <= count(text) <= PAGE_SIZE_MAX:
-        raise argparse.ArgumentTypeError(f"must be from 1 to {PAGE_SIZE_MAX}, not {text}")
-    return int(text)
-
-
 def run(namespace: argparse.Namespace) -> int:
     if namespace.action == "reset":
         check_reset(namespace)
+    if namespace.action in ("retry", "cancel"):
+        return asyncio.run(queue_jobs.change_jobs(namespace))
+    sets_pause = namespace.action == "configure" and has_pause(dict(namespace.configs))
+    if (namespace.action == "pause" or sets_pause) and not _may_pause(namespace):
+        return 1
     asyncio.run(print_action(namespace, ACTIONS[namespace.action]))
     return 0
+
+
+def _may_pause(namespace: argparse.Namespace) -> bool:
+    """Ask on a terminal before a pause raises the cluster level."""
+
+    async def raises_level() -> bool:
+        async with connected(namespace, timeout_s=namespace.timeout) as client:
+            try:
+                return (await client.describe_queue(namespace.name)).pause_raises_level
+            except ShardUnavailable:
+                # The other shards can still pause.
+                return True
+
+    if namespace.yes or not (is_terminal(sys.stdin) and is_terminal(sys.stdout)):
+        return True
+    return not asyncio.run(raises_level()) or is_confirmed(RAISES_LEVEL, "yes", yes=False)
 
 
 async def list_queues(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -118,10 +139,12 @@ def queue_table(queues: Sequence[QueueSummary]) -> str:
             str(each.worker_count),
             *_counts(each),
             ", ".join(each.topics) or UNKNOWN,
+            "paused" if each.is_paused else "",
         )
         for each in queues
     ]
-    return table(("QUEUE", "WORKERS", *COUNT_COLUMNS, "TOPICS"), rows)
+    state = "STATE" if any(each.is_paused for each in queues) else ""
+    return table(("QUEUE", "WORKERS", *COUNT_COLUMNS, "TOPICS", state), rows)
 
 
 def _counts(of: QueueSummary | QueuePartition) -> Sequence[str]:
@@ -172,40 +195,14 @@ def _partition_table(queue: QueueDescription) -> str:
     return table(columns, rows)
 
 
-async def list_jobs(client: Client, namespace: argparse.Namespace) -> ActionResult:
-    page = await client.list_jobs(
-        namespace.name, count_max=namespace.limit, cursor=namespace.cursor
-    )
-    if not page.jobs:
-        return asdict(page), "no job is running, retried or delayed"
-    rows = [_job_cells(each, page.time_ms) for each in page.jobs]
-    # Most queues have no use for some of the columns.
-    columns = [name for name in rows[0] if any(row[name] for row in rows)]
-    text = table(columns, [[row[name] or UNKNOWN for name in columns] for row in rows])
-    if page.cursor:
-        text += f"\n\nthere are more jobs: add --cursor {page.cursor}"
-    return asdict(page), text
+async def pause_queue(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    await client.pause_queue(namespace.name)
+    return {"name": namespace.name, "is_paused": True}, f"paused {printable(namespace.name)}"
 
 
-def _job_cells(job: UnfinishedJob, now_ms: int) -> dict[str, str]:
-    """Return the text of each column; "" if the job has none."""
-    due = ""
-    if job.state != "running":
-        due = f"in {duration_text(job.due_ms - now_ms)}" if job.due_ms > now_ms else "now"
-    first_line, _, _ = job.error.strip().partition("\n")
-    return {
-        "TOPIC": job.topic,
-        "PARTITION": str(job.partition),
-        "OFFSET": str(job.offset),
-        "STATE": job.state,
-        "ATTEMPTS": str(job.attempt_count),
-        "BLOCKS": str(job.blocked_count or ""),
-        "DUE": due,
-        "WORKER": printable(job.member_id),
-        "TASK": printable(job.task_name),
-        "TASK_ID": printable(job.task_id),
-        "ERROR": printable(first_line[:ERROR_LENGTH_MAX]),
-    }
+async def resume_queue(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    await client.resume_queue(namespace.name)
+    return {"name": namespace.name, "is_paused": False}, f"resumed {printable(namespace.name)}"
 
 
 async def configure_queue(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -240,7 +237,9 @@ async def delete_queue(client: Client, namespace: argparse.Namespace) -> ActionR
 ACTIONS: dict[str, Callable[[Client, argparse.Namespace], Awaitable[ActionResult]]] = {
     "list": list_queues,
     "describe": describe_queue,
-    "jobs": list_jobs,
+    "jobs": queue_jobs.list_jobs,
+    "pause": pause_queue,
+    "resume": resume_queue,
     "configure": configure_queue,
     "redrive": redrive_queue,
     "reset": reset_queue,

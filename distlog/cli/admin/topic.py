@@ -425,6 +425,12 @@ async def configure_topic(client: Client, namespace: argparse.Namespace) -> Acti
     before = await client.describe_topic(name) if count else None
     # The client checks the partitions too, but its errors name no flags.
     grows = before is not None and _grows(before, namespace)
+    if grows and await client.has_ordered_queue(name):
+        print_warning(
+            f"an ordered queue reads {name}. With more partitions, new jobs of a key can overtake "
+            "its old ones: stop the producers until these are finished. One partition serves any "
+            "number of workers"
+        )
     consent = {"force": namespace.force, "allow_split": namespace.allow_split}
     changed = _changed_settings(namespace)
     try:

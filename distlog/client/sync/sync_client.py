@@ -5,7 +5,7 @@ Do not edit: `make api` writes this file from `Client`.  The logic is in sync_ba
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from random import Random
 from types import EllipsisType
@@ -27,7 +27,15 @@ from distlog.client.loop_thread import Work
 from distlog.client.move_admin import MOVE_RATE_MAX, MovePlan, MoveStatus
 from distlog.client.producing.producer import RESPONSE_TIMEOUT_S
 from distlog.client.producing.window import BATCH_RECORD_COUNT, BATCH_SIZE, MEMORY_SIZE
-from distlog.client.queue_admin import JobPage, QueueDescription, QueueSummary, RedriveResult
+from distlog.client.queue_admin import (
+    ChangedJob,
+    JobPage,
+    JobRef,
+    QueueDescription,
+    QueueSummary,
+    RedriveResult,
+    UnfinishedJob,
+)
 from distlog.client.quota_admin import ClientQuota, QuotaUsage
 from distlog.client.schema_admin import GivenSchema, SchemaReference, SchemaSubject, SchemaVersion
 from distlog.client.schema_values import Encoder
@@ -780,6 +788,17 @@ class SyncClient(SyncBase):
         """
         return self._thread.run(self._client.describe_topic(topic, prefer=prefer))
 
+    def has_ordered_queue(self, topic: str = "") -> bool:
+        """Return whether an ordered queue reads a topic.  More partitions would break its order.
+
+        Args:
+            topic: The name of the topic.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+        """
+        return self._thread.run(self._client.has_ordered_queue(topic))
+
     def list_topics(self) -> list[TopicRange]:
         """Return the topics that the caller may describe, by name.
 
@@ -1093,7 +1112,9 @@ class SyncClient(SyncBase):
         """
         return self._thread.run(self._client.describe_queue(group))
 
-    def list_jobs(self, group: str, *, count_max: int = 100, cursor: str = "") -> JobPage:
+    def list_jobs(
+        self, group: str, *, count_max: int = 100, cursor: str = "", key: bytes | None = None
+    ) -> JobPage:
         """Return a page of a queue's jobs that are running, retried or delayed, or block a key.
 
         Jobs that have failed before come first, and delayed jobs last.  The list has only the
@@ -1103,11 +1124,97 @@ class SyncClient(SyncBase):
             group: The name of the queue.
             count_max: The most jobs to return, from 1 to 200.
             cursor: The `cursor` of the previous page; "" for the first page.
+            key: Return only the jobs with this key.  The client searches the list, so the call
+                takes long if the queue has very many delayed jobs.
 
         Raises:
             GroupNotFound: The queue does not exist.
         """
-        return self._thread.run(self._client.list_jobs(group, count_max=count_max, cursor=cursor))
+        return self._thread.run(
+            self._client.list_jobs(group, count_max=count_max, cursor=cursor, key=key)
+        )
+
+    def retry_jobs(
+        self, group: str, jobs: Iterable[JobRef | UnfinishedJob]
+    ) -> Sequence[ChangedJob]:
+        """End the delay of retried or delayed jobs.  Each keeps its attempts and its place.
+
+        Args:
+            group: The name of the queue.
+            jobs: As for `cancel_jobs`.
+
+        Returns:
+            The result for each job, in order.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+            InvalidRequest: A job does not exist, has another key, has failed for good, or is a
+                Celery task with a future `eta`.
+        """
+        return self._thread.run(self._client.retry_jobs(group, jobs))
+
+    def retry_all_jobs(self, group: str) -> int:
+        """End the delay of all jobs that wait for a retry, but not of those that never ran.
+
+        Args:
+            group: The name of the queue.
+
+        Returns:
+            The number of these jobs.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+        """
+        return self._thread.run(self._client.retry_all_jobs(group))
+
+    def cancel_jobs(
+        self, group: str, jobs: Iterable[JobRef | UnfinishedJob], *, dead_letter: bool = False
+    ) -> Sequence[ChangedJob]:
+        """Finish jobs without running them.  Their records stay in the topic.
+
+        A running job does not change, so check the results.  To catch a job that runs again and
+        again, pause its queue first.
+
+        Args:
+            group: The name of the queue.
+            jobs: References, or jobs from `list_jobs`.  They are sent 200 at a time, so after an
+                error some may have changed.
+            dead_letter: Whether each job becomes a dead letter, which a redrive would run.
+
+        Returns:
+            The result for each job, in order.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+            InvalidRequest: A job does not exist or has another key, or the queue has no topic for
+                the dead letters.
+        """
+        return self._thread.run(self._client.cancel_jobs(group, jobs, dead_letter=dead_letter))
+
+    def pause_queue(self, group: str) -> None:
+        """Make a queue hand out no jobs until `resume_queue`.  Workers finish those they have.
+
+        The first pause raises the cluster level, so nodes cannot go back to an older version.
+
+        Args:
+            group: The name of the queue.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+            UpgradeNeeded: A node does not support pauses yet.  Stop the workers instead.
+        """
+        return self._thread.run(self._client.pause_queue(group))
+
+    def resume_queue(self, group: str) -> None:
+        """End the pause of a queue, if it has one.
+
+        Args:
+            group: The name of the queue.
+
+        Raises:
+            GroupNotFound: The queue does not exist.
+        """
+        return self._thread.run(self._client.resume_queue(group))
 
     def configure_queue(self, group: str, configs: Mapping[str, object] | None = None) -> bool:
         """Create a queue unless it exists, and change its settings.

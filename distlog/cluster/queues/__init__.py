@@ -14,6 +14,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     starts        decides where a queue begins in a topic
     changes       orders the changes of topics and settings, so that permission checks stay valid
     job_list      lists the unfinished jobs, with their last_errors and Celery's task_names
+    job_changes   retries and cancels single jobs
     redrive       sends dead letters back
     settling      proposes outcomes and dead letters; dead_letter_places: where these go
     wakeups       knows which partitions have work, and wakes one waiting member

@@ -552,9 +552,19 @@ class Dispatcher:
                 if lines.add(record.offset, record.key):
                     head_count += 1
                     self.schedule_row(row.part(record.offset, offset))
+                elif record.headers and take.settings.has_delays and row.is_new:
+                    self._find_blocked_delay(record, take.now_ms)
             if offset < row.end and not is_folded:
                 self._skip(row, offset, row.end)
         return end
+
+    def _find_blocked_delay(self, record: KafkaRecord, now_ms: int) -> None:
+        """Give a blocked job its delayed row, so that the counts and the limit of delays see it."""
+        offset = record.offset
+        due_ms = due_ms_of(record.headers)
+        # A retry that is in flight must not be overwritten.
+        if due_ms > now_ms and offset not in self.settling:
+            self.changes.append(Row(offset, offset + 1, due_ms))
 
     def _visit_in_turn(self, take: Take, row: Row, chunk: Chunk, *, is_retry: bool) -> int:
         """Call `_visit` for the part of a row that fits into the present turn."""

@@ -8,11 +8,14 @@ job whose rank changes meanwhile can be missed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import heapq
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from itertools import chain
+from itertools import chain, groupby
 from typing import NamedTuple
 
 import numpy as np
@@ -21,7 +24,7 @@ import numpy.typing as npt
 from distlog.cluster.maintenance.job import paced
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import Dispatcher
-from distlog.cluster.queues.task_names import read_task
+from distlog.cluster.queues.task_names import task_in
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import InvalidRequest
 from distlog.state.queues.rows import RowArray, Status, are_delayed, are_folded
@@ -32,8 +35,10 @@ from distlog.state.topics import Partition
 PARTITIONS_PER_STEP = 256
 ROWS_PER_STEP = 16_000
 JOBS_PER_STEP = 500
-# A page spends at most this time on the names of Celery's tasks.
-NAMING_S_MAX = 0.25
+# A page spends at most this time on the records of its jobs.
+READING_S_MAX = 2.0
+# A page leaves out longer keys.
+KEY_SIZE_MAX = 4096
 CURSOR = re.compile(r"([0-2]):([A-Za-z0-9._-]{1,249}):([0-9]{1,9}):([0-9]{1,19})")
 
 
@@ -79,6 +84,9 @@ class JobView:
     blocked_count: int
     task_name: str = ""
     task_id: str = ""
+    # Older shards omit the last two fields.
+    key: bytes | None = None
+    is_key_known: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +117,15 @@ class JobList:
     async def page(self, query: JobQuery) -> list[JobView]:
         """Return the first jobs from the cursor on.  Raises QueueNotFound."""
         found = await self._find(query)
-        await self._name_tasks(found)
+        local: defaultdict[Partition, dict[int, JobView]] = defaultdict(dict)
+        for partition, job in found:
+            # A key is not worth a download from the object store.
+            if not partition.is_remote(job.cursor.offset):
+                local[partition][job.cursor.offset] = job
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(READING_S_MAX):
+                for partition, jobs in local.items():
+                    await self._add_records(partition, jobs)
         return [job for _, job in found]
 
     async def _find(self, query: JobQuery) -> list[tuple[Partition, JobView]]:
@@ -159,23 +175,29 @@ class JobList:
         """
         position = place.position
         dispatcher = place.dispatcher
-        now_ms = self._clock.wall_ms()
-
-        def are_pending(rows: RowArray) -> npt.NDArray[np.bool_]:
-            return are_delayed(rows) & (rows["due_ms"] > now_ms)
-
         if rank is Rank.HAS_FAILED and position.rows.usage.retry_row_count:
-            yield from _offsets_of(position, first, position.cursor, _have_failed)
+            for rows, within in _parts_of(position, first, position.cursor):
+                yield _offsets_of(rows[_have_failed(rows)], within)
         elif rank is Rank.IS_BUSY and dispatcher is not None:
             heads = () if dispatcher.lines is None else dispatcher.lines.blocking_heads()
             if busy := {*dispatcher.locks, *heads}:
                 yield sorted([each for each in busy if each >= first])
         elif rank is Rank.IS_DELAYED:
-            cursor = position.cursor
-            if position.rows.usage.delayed_count:
-                yield from _offsets_of(position, first, cursor, are_pending)
-            unread = self._coordinator.unread_delays
-            yield from unread.pending_offsets(position, max(first, cursor), now_ms, ROWS_PER_STEP)
+            yield from self._delayed_candidates(position, first)
+
+    def _delayed_candidates(self, position: Position, first: int) -> Iterator[Iterable[int]]:
+        """As `_candidates`.  Unread jobs may lie between the jobs that have delayed rows."""
+        now_ms = self._clock.wall_ms()
+        pending_offsets = self._coordinator.unread_delays.pending_offsets
+        if position.rows.usage.delayed_count:
+            for rows, within in _parts_of(position, first, position.cursor):
+                read = _offsets_of(rows[are_delayed(rows) & (rows["due_ms"] > now_ms)], within)
+                unread = pending_offsets(position, within, now_ms, ROWS_PER_STEP)
+                # A job that a worker has just reached is in both.
+                merged = heapq.merge(read, chain.from_iterable(unread))
+                yield (offset for offset, _ in groupby(merged))
+                first = within.stop
+        yield from pending_offsets(position, range(first, 1 << 64), now_ms, ROWS_PER_STEP)
 
     def _job_at(self, place: Place, offset: int) -> JobView | None:
         """Describe a job; None if it is finished, or only waits for a worker."""
@@ -190,7 +212,9 @@ class JobList:
         if dispatcher is not None:
             error = self._coordinator.settling.errors.find(dispatcher, offset)
             blocked_count = 0 if dispatcher.lines is None else dispatcher.lines.count_behind(offset)
-        due_ms = row.due_ms or self._coordinator.unread_delays.due_ms(position, offset)
+        due_ms = row.due_ms
+        if row.is_new:
+            due_ms = self._coordinator.unread_delays.due_ms(position, offset)
         if lock is not None:
             state = "running"
             due_ms = 0
@@ -220,20 +244,22 @@ class JobList:
             blocked_count=blocked_count,
         )
 
-    async def _name_tasks(self, found: Sequence[tuple[Partition, JobView]]) -> None:
-        """Add the names and the ids of Celery's tasks.  Any other topic costs only one read."""
-        deadline_s = self._clock.monotonic() + NAMING_S_MAX
-        other_topics = set()
-        for partition, job in found:
-            topic = partition.name.topic
-            if topic in other_topics or self._clock.monotonic() > deadline_s:
+    async def _add_records(self, partition: Partition, jobs: dict[int, JobView]) -> None:
+        """Give jobs their keys, and Celery's tasks their names and ids."""
+        records = self._coordinator.records.read_each(partition, jobs, committed=False)
+        has_tasks = True
+        async for offset, record in records:
+            if record is None:
                 continue
-            task = await read_task(self._coordinator.records, partition, job.cursor.offset)
-            if task is None:
-                other_topics.add(topic)
+            job = jobs[offset]
+            if len(record.key or b"") <= KEY_SIZE_MAX:
+                job.key = record.key
+                job.is_key_known = True
+            if has_tasks and (task := task_in(record.value or b"")):
+                job.task_name = task.name
+                job.task_id = task.id
             else:
-                job.task_name, job.task_id = task
-            await asyncio.sleep(0)
+                has_tasks = False
 
 
 def _have_failed(rows: RowArray) -> npt.NDArray[np.bool_]:
@@ -241,13 +267,15 @@ def _have_failed(rows: RowArray) -> npt.NDArray[np.bool_]:
     return has_failed | ((rows["delivery_count"] > 0) & ~are_folded(rows))
 
 
-def _offsets_of(
-    position: Position, first: int, end: int, select: Callable[[RowArray], npt.NDArray[np.bool_]]
-) -> Iterator[Iterable[int]]:
-    """Yield the offsets in [first, end) of the selected rows, in parts."""
+def _parts_of(position: Position, first: int, end: int) -> Iterator[tuple[RowArray, range]]:
+    """Yield the rows of [first, end) in parts, each with its share of that range."""
     while first < end and len(rows := position.rows.next_rows(first, ROWS_PER_STEP)):
-        chosen = rows[select(rows)]
-        firsts = np.maximum(chosen["first"], first).tolist()
-        ends = np.minimum(chosen["end"], end).tolist()
-        yield chain.from_iterable(map(range, firsts, ends))
-        first = int(rows["end"][-1])
+        stop = min(end, int(rows["end"][-1]))
+        yield rows, range(first, stop)
+        first = stop
+
+
+def _offsets_of(rows: RowArray, within: range) -> Iterable[int]:
+    firsts = np.maximum(rows["first"], within.start).tolist()
+    ends = np.minimum(rows["end"], within.stop).tolist()
+    return chain.from_iterable(map(range, firsts, ends))

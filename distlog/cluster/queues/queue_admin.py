@@ -33,8 +33,14 @@ from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader, QueueNotFoun
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ConfigureQueue, DeleteQueue, StartOnShards, StartQueue
 from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS, Gap, gap_of, refuse_gap
-from distlog.state.metadata.queue_metadata import FROM_BEGINNING, progress_key, shards_of, topics_of
-from distlog.state.queues.rows import job_counts
+from distlog.state.metadata.queue_metadata import (
+    FROM_BEGINNING,
+    ordered_queues_of,
+    progress_key,
+    shards_of,
+    topics_of,
+)
+from distlog.state.queues.rows import are_new, job_counts
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, QueueSettings, parse_settings
 from distlog.state.queues.table import Position
 from distlog.state.topics import Partition, Topic
@@ -138,6 +144,12 @@ class QueueAdmin:
         state = self._attachment.state
         stored = state.queues.by_name.get(name)
         return topics_of(state, stored) if stored else []
+
+    def has_ordered_queue(self, topic: str) -> bool:
+        """Tell whether an ordered queue reads a topic.  Works on any node."""
+        state = self._attachment.state
+        found = state.topic_by_name(topic)
+        return found is not None and any(ordered_queues_of(state, found))
 
     def data_shards(self, name: str) -> list[int]:
         """Return the data shards that have partitions of a queue."""
@@ -329,12 +341,12 @@ class QueueAdmin:
         start = partition.start_offset
         now_ms = self._clock.wall_ms()
         fresh = range(max(position.cursor, start), end)
-        unread = self._coordinator.unread_delays.delays_in(position, fresh, now_ms)
+        unread = self._coordinator.unread_delays.delays_in(position, range(start, end), now_ms)
         due_count = len(fresh) - unread.pending_count
         delayed_count = unread.pending_count
         # A record with a delivery time has been due since that time, any other since its append.
         due_since_ms = min(now_ms, unread.earliest_ms or now_ms)
-        oldest_undelayed_offset = unread.undelayed_offset
+        undelayed_offsets = [] if unread.undelayed_offset is None else [unread.undelayed_offset]
         if position.rows:
             rows = position.rows.array()
             counts = job_counts(rows, start)
@@ -344,11 +356,11 @@ class QueueAdmin:
             has_jobs = counts > 0
             was_delayed = rows["due_ms"] > 0
             due_since_ms = int(rows["due_ms"][was_delayed & has_jobs].min(initial=due_since_ms))
-            undelayed_firsts = rows["first"][~was_delayed & has_jobs]
+            undelayed_firsts = rows["first"][~was_delayed & has_jobs & ~are_new(rows)]
             if len(undelayed_firsts):
-                oldest_undelayed_offset = max(int(undelayed_firsts[0]), start)
-        if oldest_undelayed_offset is not None:
-            written_ms = appended_ms(partition, oldest_undelayed_offset) or now_ms
+                undelayed_offsets.append(max(int(undelayed_firsts[0]), start))
+        if undelayed_offsets:
+            written_ms = appended_ms(partition, min(undelayed_offsets)) or now_ms
             due_since_ms = min(due_since_ms, written_ms)
         locked_count = 0 if dispatcher is None else len(dispatcher.locks)
         waiting_count = max(0, due_count - locked_count)

@@ -9,9 +9,10 @@ heads can lie far apart.
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 
@@ -21,6 +22,7 @@ from distlog.base.runtime import Worker
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import not_found
+from distlog.errors import DistlogError
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.fetching import native_reader
@@ -327,10 +329,7 @@ class RecordCache:
                 size_max -= kept.size
             elif each != offset:
                 offsets.append(each)
-        if _is_small(batches):
-            picks = decode_picks(batches, offsets, size_max)
-        else:
-            picks = await self._worker.submit(decode_picks, batches, offsets, size_max)
+        picks = await self._decode_picks(batches, offsets, size_max)
         # The wanted record is added last, so that no other pick evicts it.
         for pick in reversed(picks):
             self.drop_pick(key, pick.first)
@@ -340,6 +339,34 @@ class RecordCache:
             self._picks[key, pick.first] = pick
             self._picks_size += pick.size
         return len(picks)
+
+    async def read_each(
+        self, partition: Partition, offsets: Iterable[int], *, committed: bool
+    ) -> AsyncIterator[tuple[int, KafkaRecord | None]]:
+        """Yield each offset with its record, or with None for a gap, and keep nothing.
+
+        Leaves out the offsets that cannot be read.
+        """
+        left = sorted(offsets)
+        while left:
+            read_size = READ_SIZE * bisect_left(left, left[0] + CHUNK_COUNT_MAX) // CHUNK_COUNT_MAX
+            try:
+                batches = await self._batches(partition, left[0], read_size, committed, waits=True)
+                near = left[: bisect_left(left, batches[-1].next_offset)]
+                picks = await self._decode_picks(batches, near, CHUNK_SIZE_MAX)
+            except DistlogError:
+                picks = []
+            del left[: max(1, len(picks))]
+            for pick in picks:
+                yield pick.first, next(iter(pick.records), None)
+            await asyncio.sleep(0)
+
+    async def _decode_picks(
+        self, batches: Sequence[StoredBatch], offsets: Sequence[int], size_max: int
+    ) -> list[Chunk]:
+        if _is_small(batches):
+            return decode_picks(batches, offsets, size_max)
+        return await self._worker.submit(decode_picks, batches, offsets, size_max)
 
     async def _batches(
         self, partition: Partition, offset: int, size_max: int, committed: bool, waits: bool

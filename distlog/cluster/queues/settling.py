@@ -75,7 +75,7 @@ class Settling:
         # By queue: why its last dead letter could not be written.
         self.problems: dict[str, str] = {}
         # Since the node started: "accepted", "retried", "lock_lost", "dead_letter",
-        # "dead_letter_failed", "discarded" and "lost".
+        # "dead_letter_failed", "discarded", "cancelled" and "lost".
         self.counts: Counter[str] = Counter()
 
     def stop(self) -> None:
@@ -95,6 +95,14 @@ class Settling:
         ends = sorted([each + 1 for each in found if each + 1 not in found])
         runs = zip(firsts, ends, strict=True)
         return self.store(dispatcher, [Row(*each, status=Status.FINISHED) for each in runs])
+
+    def cancel(self, dispatcher: Dispatcher, rows: Sequence[Row]) -> list[asyncio.Future[Any]]:
+        """Finish single records that no worker has accepted, as `store` does."""
+        self.counts["cancelled"] += len(rows)
+        for row in rows:
+            self.errors.drop(dispatcher, row.first)
+        finished = [Row(row.first, row.end, status=Status.FINISHED) for row in rows]
+        return self.store(dispatcher, finished)
 
     def store(self, dispatcher: Dispatcher, rows: Sequence[Row]) -> list[asyncio.Future[Any]]:
         """Propose the outcomes of records.
@@ -215,11 +223,21 @@ class Settling:
         return Row(row.first, row.end, status=Status.FINISHED)
 
     def fail(
-        self, dispatcher: Dispatcher, settings: QueueSettings, row: Row, reason: str
+        self,
+        dispatcher: Dispatcher,
+        settings: QueueSettings,
+        row: Row,
+        reason: str,
+        *,
+        is_final: bool = True,
     ) -> asyncio.Future[Any]:
         """End the deliveries of a record for good.
 
         The future is done when the outcome is stored.  Nobody needs to await the future.
+
+        Args:
+            is_final: If the dead letter cannot be written, the record waits for it.  Otherwise the
+                record then stays as it was, and the future has the error.
         """
         if not settings.dead_letter_topic:
             (stored,) = self.store(dispatcher, [self.discard(dispatcher, row)])
@@ -227,7 +245,7 @@ class Settling:
         dispatcher.settling[row.first] += 1
         dispatcher.failing_count += 1
         task = asyncio.create_task(
-            self._fail(dispatcher, settings, row, reason[:REASON_LENGTH_MAX])
+            self._fail(dispatcher, settings, row, reason[:REASON_LENGTH_MAX], is_final)
         )
         self._tasks.add(task)
         task.add_done_callback(self._task_ended)
@@ -239,13 +257,17 @@ class Settling:
             task.result()
 
     async def _fail(
-        self, dispatcher: Dispatcher, settings: QueueSettings, row: Row, reason: str
+        self, dispatcher: Dispatcher, settings: QueueSettings, row: Row, reason: str, is_final: bool
     ) -> None:
         queue = dispatcher.queue
         try:
             async with self._room:
                 is_written = await self._write_dead_letter(dispatcher, settings, row, reason)
         except DistlogError as error:
+            if not is_final:
+                # A take may have passed over the record meanwhile.
+                dispatcher.schedule_row(row)
+                raise
             replica = self._attachment.attached
             if replica is not None and not dispatcher.is_current(replica.state_machine.queues):
                 raise

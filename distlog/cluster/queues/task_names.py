@@ -1,4 +1,4 @@
-"""Finds the name and the id of a Celery task in its record, for the list of jobs.
+"""Finds the name and the id of a Celery task in its record, for listing and changing jobs.
 
 celery/envelope.py writes these records.  A node does not import it, because it needs Celery.
 """
@@ -9,20 +9,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from distlog.cluster.queues.record_cache import RecordCache
-from distlog.cluster.reads.remote_reads import Downloading
-from distlog.errors import DistlogError
-from distlog.state.topics import Partition
-
 NAME_LENGTH_MAX = 300
 
 
 class Task(NamedTuple):
     name: str
     id: str
-
-
-UNKNOWN_TASK = Task("", "")
 
 
 class _Headers(msgspec.Struct):
@@ -36,19 +28,6 @@ class _Envelope(msgspec.Struct):
     headers: _Headers
     is_base64: bool
     routing_key: str
-
-
-async def read_task(records: RecordCache, partition: Partition, offset: int) -> Task | None:
-    """Return the task at an offset; None for another record, and UNKNOWN_TASK without a record."""
-    if partition.is_remote(offset):
-        # A name is not worth a download from the object store.
-        return UNKNOWN_TASK
-    try:
-        chunk = await records.read(partition, offset, 1, committed=False)
-    except (Downloading, DistlogError):
-        return UNKNOWN_TASK
-    record = next(chunk.between(offset, offset + 1), None)
-    return UNKNOWN_TASK if record is None else task_in(record.value or b"")
 
 
 def task_in(value: bytes) -> Task | None:

@@ -3,6 +3,9 @@
 A queue learns the time of a job when a worker reaches that job.  Without this module, one reminder
 for next week would make an autoscaler start a worker.  The findings serve only for counts and
 for the list of jobs.
+
+A record is *unread* if it is beyond the cursor, or has a new row.  The cursor passes such records
+when a later job is settled or cancelled first.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import numpy as np
+import numpy.typing as npt
 
 from distlog.base.runtime import Worker
 from distlog.cluster.queues.capacity import DELAYED_COUNT_MAX
@@ -22,6 +26,7 @@ from distlog.cluster.reads.status import Consistency
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.errors import DistlogError
 from distlog.records.delays import DELAY_HEADER, due_ms_of
+from distlog.state.queues.rows import are_new
 from distlog.state.queues.table import Position
 from distlog.state.topics import Partition
 from distlog.storage.log import StoredBatch
@@ -29,6 +34,10 @@ from distlog.storage.log import StoredBatch
 READ_SIZE = 256 << 10
 # One call of `search` makes at most this many reads.
 READ_COUNT_MAX = 16
+# A search for the next unread record copies this many rows at a time.
+ROWS_PER_LOOK = 16_000
+
+Offsets = npt.NDArray[np.int64]
 
 
 class Unread(NamedTuple):
@@ -51,13 +60,13 @@ class Findings:
 
 
 class Delays(NamedTuple):
-    """The delayed jobs in a range of unread records."""
+    """The delayed jobs among the unread records of a range."""
 
     # How many of them are not due.
     pending_count: int
     # The earliest due time of any of them; None if there is none.
     earliest_ms: int | None
-    # The first offset of the range that has no delay; None if there is none.
+    # The first unread offset that has no delay; None if there is none.
     undelayed_offset: int | None
 
 
@@ -71,31 +80,35 @@ class UnreadDelays:
         # The number of all jobs in `_found`.
         self._count = 0
 
-    def delays_in(self, position: Position, unread: range, now_ms: int) -> Delays:
+    def delays_in(self, position: Position, within: range, now_ms: int) -> Delays:
         """Describe the delayed jobs that were found so far."""
         findings = self._found.get(position)
         if findings is None or not findings.offsets:
-            return Delays(0, None, unread[0] if unread else None)
+            first = _first_unread(position, within.start)
+            return Delays(0, None, first if first in within else None)
+        firsts, ends = _unread_ranges(position, within)
         offsets = np.array(findings.offsets)
-        is_unread = offsets >= unread.start
-        offsets = offsets[is_unread]
+        is_unread = _are_inside(offsets, firsts, ends)
         times_ms = np.array(findings.times_ms)[is_unread]
-        # The offsets ascend, so all before the first gap equal their counterparts in the range.
-        leading_count = int((offsets == np.arange(len(offsets)) + unread.start).sum())
         return Delays(
             pending_count=int((times_ms > now_ms).sum()),
             earliest_ms=int(times_ms.min()) if len(times_ms) else None,
-            undelayed_offset=unread[leading_count] if leading_count < len(unread) else None,
+            undelayed_offset=_first_missing(offsets[is_unread], firsts, ends),
         )
 
     def pending_offsets(
-        self, position: Position, first: int, now_ms: int, count: int
+        self, position: Position, within: range, now_ms: int, count: int
     ) -> Iterator[list[int]]:
-        """Yield the found jobs from `first` on that are not due, in parts of at most `count`."""
+        """Yield the found jobs of a range that are not due, in parts of at most `count`."""
         findings = self._found.get(position) or Findings()
-        while (start := bisect_left(findings.offsets, first)) < len(findings.offsets):
-            offsets = np.array(findings.offsets[start : start + count])
-            times_ms = np.array(findings.times_ms[start : start + count])
+        first = within.start
+        while True:
+            start = bisect_left(findings.offsets, first)
+            stop = min(start + count, bisect_left(findings.offsets, within.stop))
+            if start >= stop:
+                return
+            offsets = np.array(findings.offsets[start:stop])
+            times_ms = np.array(findings.times_ms[start:stop])
             yield offsets[times_ms > now_ms].tolist()
             first = int(offsets[-1]) + 1
 
@@ -111,9 +124,12 @@ class UnreadDelays:
         kept = {each.position for each in places}
         self._found = {key: each for key, each in self._found.items() if key in kept}
         for position, findings in self._found.items():
-            reached_count = bisect_left(findings.offsets, position.cursor)
-            del findings.offsets[:reached_count]
-            del findings.times_ms[:reached_count]
+            if passed_count := bisect_left(findings.offsets, position.cursor):
+                ranges = _unread_ranges(position, range(findings.offsets[0], position.cursor))
+                is_unread = _are_inside(np.array(findings.offsets[:passed_count]), *ranges)
+                for column in findings.offsets, findings.times_ms:
+                    left = np.array(column[:passed_count])[is_unread]
+                    column[:passed_count] = array("q", left.tobytes())
         self._count = sum(len(each.offsets) for each in self._found.values())
 
     async def search(self, places: Sequence[Unread]) -> None:
@@ -130,10 +146,11 @@ class UnreadDelays:
 
     def _next_offset(self, place: Unread) -> int:
         partition = place.partition
-        findings = self._found.get(place.position) or Findings()
+        findings = self._found.setdefault(place.position, Findings())
         # Counts are not worth a download from the object store.
         local_offset = max(partition.start_offset, partition.log.start_offset)
-        return max(findings.end, place.position.cursor, local_offset)
+        findings.end = _first_unread(place.position, max(findings.end, local_offset))
+        return findings.end
 
     async def _read(self, place: Unread) -> None:
         first = self._next_offset(place)
@@ -155,6 +172,42 @@ class UnreadDelays:
                 findings.times_ms.append(due_ms)
                 self._count += 1
         findings.end = max(findings.end, batches[-1].next_offset)
+
+
+def _first_unread(position: Position, first: int) -> int:
+    """Return the first unread offset from `first` on.  It may be the end of the log."""
+    if position.rows.usage.retry_row_count:
+        while len(rows := position.rows.next_rows(first, ROWS_PER_LOOK)):
+            if len(new := rows["first"][are_new(rows)]):
+                return max(first, int(new[0]))
+            first = int(rows["end"][-1])
+    return max(first, position.cursor)
+
+
+def _unread_ranges(position: Position, within: range) -> tuple[Offsets, Offsets]:
+    """Return the first and the end offsets of a range's unread parts.  Some may be empty."""
+    rows = position.rows.array(_first_unread(position, within.start))
+    rows = rows[are_new(rows)]
+    firsts = np.append(rows["first"].astype(np.int64), position.cursor)
+    ends = np.append(rows["end"].astype(np.int64), within.stop)
+    return firsts.clip(within.start, within.stop), ends.clip(within.start, within.stop)
+
+
+def _are_inside(offsets: Offsets, firsts: Offsets, ends: Offsets) -> npt.NDArray[np.bool_]:
+    """Tell for each offset whether more of the sorted ranges have begun than ended."""
+    return firsts.searchsorted(offsets, "right") > ends.searchsorted(offsets, "right")
+
+
+def _first_missing(offsets: Offsets, firsts: Offsets, ends: Offsets) -> int | None:
+    """Return the first offset of the ranges that the ascending `offsets` lack, or None."""
+    starts = offsets.searchsorted(firsts)
+    incomplete = np.flatnonzero(offsets.searchsorted(ends) - starts < ends - firsts)
+    if not len(incomplete):
+        return None
+    first = int(firsts[incomplete[0]])
+    later = offsets[starts[incomplete[0]] :]
+    # All offsets before the first gap equal their counterparts in the range.
+    return first + int((later == np.arange(first, first + len(later))).sum())
 
 
 def _delayed_jobs(batches: Sequence[StoredBatch], first: int) -> list[tuple[int, int]]:

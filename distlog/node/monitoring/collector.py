@@ -747,6 +747,7 @@ QUEUE_EVENTS = (
     "dead_letter",
     "dead_letter_failed",
     "discarded",
+    "cancelled",
     "lost",
 )
 
@@ -760,6 +761,7 @@ class QueueSample(NamedTuple):
     waiting: int
     locked: int
     blocked: int
+    is_paused: bool
     worker_count: int
     name: str
 
@@ -809,6 +811,7 @@ class QueueTotals:
             for state in ("waiting", "locked", "delayed", "dead"):
                 samples.put("queue_jobs", getattr(each, state), each.name, state)
             samples.put("queue_blocked_jobs", each.blocked, each.name)
+            samples.put("queue_paused", int(each.is_paused), each.name)
             samples.put("queue_oldest_age_seconds", each.age_ms / 1000, each.name)
             if is_first:
                 samples.put("queue_workers", each.worker_count, each.name)
@@ -835,6 +838,7 @@ class QueueTotals:
                 sum(each.waiting_count for each in parts),
                 sum(each.locked_count for each in parts),
                 sum(each.blocked_count for each in parts),
+                view.settings.is_paused,
                 len(view.members),
                 view.name,
             )

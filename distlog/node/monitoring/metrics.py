@@ -373,6 +373,7 @@ CHAPTERS = (
                 "How long the oldest waiting or locked job has been due, for the same queues.",
                 "group",
             ),
+            _gauge("queue_paused", "1 for each of the same queues that is paused.", "group"),
             _gauge("queue_workers", "Workers of the same queues.", "group"),
             _gauge(
                 "queue_table_fill_ratio",
@@ -387,7 +388,7 @@ CHAPTERS = (
                 "queue_events",
                 "Jobs that this node has seen as the leader: `delivered`, `accepted`, `retried`, "
                 "`lock_lost`, `dead_letter`, `dead_letter_failed`, `discarded` for lack of a "
-                "dead-letter topic, or `lost` to retention or compaction.",
+                "dead-letter topic, `cancelled`, or `lost` to retention or compaction.",
                 "event",
             ),
         ),

@@ -659,12 +659,18 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
         )
         is_full = queue.delay_fullness >= 1
         yield Finding("queue", "error" if is_full else "warning", name, problem, remedy)
+    if queue.is_paused:
+        problem = f"The queue {name} is paused: {counts}."
+        remedy = "Run `distlog queue resume` before a retention deletes these jobs."
+        yield Finding("queue", "warning", name, problem, remedy)
     if queue.oldest_age_ms >= QUEUE_AGE_MAX_MS:
         problem = (
             f"The oldest job of the queue {name} has been due for "
             f"{duration_text(queue.oldest_age_ms)}: {counts}."
         )
-        if queue.blocked_count and queue.worker_count:
+        if queue.is_paused:
+            remedy = "The queue is paused, so more workers do not help."
+        elif queue.blocked_count and queue.worker_count:
             remedy = (
                 f"{queue.blocked_count:,} of them are behind an earlier job of their key, and more "
                 "workers do not help those. Find that job with `distlog queue jobs`."

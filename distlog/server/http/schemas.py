@@ -358,6 +358,7 @@ class UnavailablePartition(Struct):
 
 class Topic(TopicSummary, kw_only=True):
     time_ms: int
+    has_ordered_queue: Annotated[bool, Meta(description="More partitions would break its order.")]
     partitions: list[Partition]
     unavailable_partitions: list[UnavailablePartition] | UnsetType = UNSET
 
@@ -858,6 +859,7 @@ class QueueSummary(JobCounts):
 
     name: str
     is_ordered: bool
+    is_paused: bool
     topics: list[str]
     worker_count: int
     fullness: float
@@ -895,6 +897,7 @@ class Queue(QueueSummary):
     configs: dict[str, str]
     workers: list[QueueMember]
     partitions: list[QueuePartition]
+    pause_raises_level: Annotated[bool, Meta(description="Older versions could then not run.")]
 
 
 class JobsQuery(Input):
@@ -907,6 +910,7 @@ class UnfinishedJob(Struct):
 
     A failed job waits for its dead letter. A waiting job is listed only if it blocks other jobs.
     The leader may have forgotten the error. Only Celery's tasks have a name and an id.
+    The key is not known if it has more than 4096 bytes, or if its record was not quick to read.
     """
 
     topic: str
@@ -920,6 +924,8 @@ class UnfinishedJob(Struct):
     blocked_count: int
     task_name: str
     task_id: str
+    key: Data | None
+    is_key_known: bool
 
 
 class JobPage(Struct):
@@ -931,6 +937,47 @@ class JobPage(Struct):
     jobs: list[UnfinishedJob]
     cursor: str | None
     time_ms: int
+
+
+class JobKey(Input):
+    """Bytes: either text, or base64."""
+
+    text: Text | UnsetType = UNSET
+    base64: bytes | UnsetType = UNSET
+
+
+class JobRef(Input):
+    """With a key, a job that has another key is refused.
+
+    With attempt_count, a retry does nothing once the job has had more attempts.
+    """
+
+    topic: TopicName
+    partition: Number
+    offset: Int64
+    key: JobKey | None = None
+    attempt_count: Number | None = None
+
+
+class JobRefs(Input):
+    jobs: Annotated[list[JobRef], Meta(min_length=1, max_length=200)]
+
+
+class Cancellation(JobRefs):
+    dead_letter: bool = False
+
+
+class ChangedJob(Struct):
+    """The result is done, or else running or finished: such a job has not changed."""
+
+    result: str
+    warning: str
+
+
+class ChangedJobs(Struct):
+    """In the order of the request."""
+
+    jobs: list[ChangedJob]
 
 
 class QueueChange(Input):

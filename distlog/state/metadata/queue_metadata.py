@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from distlog.state.queues.settings import has_order
 from distlog.state.queues.table import Position, StoredQueue
 from distlog.state.shards.records import (
     DropQueue,
@@ -48,6 +49,16 @@ def topics_of(state: State, queue: StoredQueue) -> list[Topic]:
     if state.shards.is_controller:
         ids.update([table.partitions[each].topic.topic_id for each in queue.positions])
     return sorted([table.by_id[each] for each in ids], key=lambda topic: topic.name)
+
+
+def ordered_queues_of(state: State, topic: Topic) -> Iterator[str]:
+    """Yield the names of the ordered queues that have begun in a topic, on any shard."""
+    ids = {each.partition_id for each in topic.own_partitions}
+    for name, queue in state.queues.by_name.items():
+        if has_order(queue.configs) and (
+            topic.topic_id in queue.starts or not ids.isdisjoint(queue.positions)
+        ):
+            yield name
 
 
 def shards_of(topics: Iterable[Topic]) -> list[int]:

@@ -88,6 +88,13 @@ def decode_rows(data: bytes) -> list[Row]:
     return rows
 
 
+def are_new(rows: RowArray) -> npt.NDArray[np.bool_]:
+    """Return `Row.is_new` for each row."""
+    fields = rows["due_ms"] | rows["delivery_count"] | rows["lost_count"] | rows["status"]
+    found: npt.NDArray[np.bool_] = fields == 0
+    return found
+
+
 def are_delayed(rows: RowArray) -> npt.NDArray[np.bool_]:
     """Return `Row.is_delayed` for each row."""
     others = rows["delivery_count"] | rows["lost_count"] | rows["status"]

@@ -388,6 +388,20 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Queues.ListJobs": lambda draw: (
         _queue(draw) | {"count_max": draw.unsigned(200, 32), "cursor": draw.text("1:t:0:0", LONG)}
     ),
+    "log.v1.Queues.ChangeJobs": lambda draw: (
+        _queue(draw)
+        | {
+            "change": draw.choice(*range(5)),
+            "jobs": draw.each(
+                lambda number: {
+                    "topic": draw.topic(0),
+                    "partition": draw.unsigned(0, 32),
+                    "offset": draw.unsigned(number, 64),
+                },
+                200,
+            ),
+        }
+    ),
     "log.v1.Queues.ConfigureQueue": lambda draw: (
         _queue(draw) | {"configs": {"share.delivery.count.limit": draw.text("3", LONG)}}
     ),

@@ -141,9 +141,9 @@ def calls_of(monkeypatch, owner, name):
     calls = []
     function = getattr(owner, name)
 
-    def counted(*arguments):
+    def counted(*arguments, **options):
         calls.append(arguments)
-        return function(*arguments)
+        return function(*arguments, **options)
 
     monkeypatch.setattr(owner, name, counted)
     return calls

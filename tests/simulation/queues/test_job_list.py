@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from distlog.celery.envelope import Envelope
+from distlog.client import queue_admin
 from distlog.cluster.queues import job_list, last_errors
 from distlog.cluster.queues.job_list import JobList
 from distlog.cluster.queues.outcomes import WORKER_LOST, Action
@@ -22,6 +23,7 @@ from tests.simulation.queues.jobs import (
     join,
     put,
     settle,
+    table_of,
     take,
     with_jobs,
     with_order,
@@ -175,6 +177,35 @@ async def test_celery_tasks_have_their_names_and_ids(cluster):
 )
 def test_other_values_are_no_tasks(value):
     assert task_in(value) is None
+
+
+@run_by(simulated, ONE)
+async def test_search_by_key_fills_its_pages(cluster, *, monkeypatch):
+    monkeypatch.setattr(queue_admin, "JOB_COUNT_MAX", 4)
+    log = await with_topic(cluster)
+    await put(log, [*"bbbbbabbabaa", "", "a" * 5000])
+    await log.writes.propose_append(JOBS, block(b"no key"))
+    await take(log, await join(log), 20)
+    keys = await shown(cluster, "key", "is_key_known")
+    assert keys[11:] == [(11, b"a", True), (12, b"", True), (13, None, False), (14, None, True)]
+    async with client_of(cluster) as client:
+        first = await client.list_jobs("q", key=b"a", count_max=3)
+        last = await client.list_jobs("q", key=b"a", cursor=first.cursor)
+    assert [[job.offset for job in page.jobs] for page in (first, last)] == [[5, 8, 10], [11]]
+    assert (last.cursor, last.unknown_key_count) == ("", 1)
+
+
+@run_by(simulated, ONE)
+async def test_delayed_job_behind_its_key_stays_delayed(cluster):
+    log = await with_order(cluster)
+    await log.writes.propose_append(JOBS, delayed(log, [HOUR_MS, 2 * HOUR_MS]))
+    await put(log, "a")
+    member = await join(log)
+    await settle(log, member, await take(log, member))
+    assert await shown(cluster, "state") == [(0, "delayed"), (1, "delayed")]
+    (counts,) = log.queue_admin.describe("q").partitions
+    assert (counts.delayed_count, counts.waiting_count, counts.oldest_age_ms) == (2, 0, 0)
+    assert table_of(log).usage.delayed_count == 2, "the limit of delayed jobs counts both"
 
 
 @run_by(simulated, ONE)

@@ -6,6 +6,7 @@ import pytest
 
 from distlog.cluster.queues import capacity
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
+from distlog.state.commands import AddPartitions
 from distlog.state.queues.settings import has_order
 from tests.simulation.consoles import basic
 from tests.simulation.queues.jobs import ORDER
@@ -104,3 +105,19 @@ async def test_older_data_shard_is_described_but_prevents_order_and_list(shards)
             await client.configure_queue("q", ORDER)
         with pytest.raises(UpgradeNeeded, match="ListJobs"):
             await client.list_jobs("q")
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_more_partitions_under_an_ordered_queue_are_logged(shards, *, caplog):
+    first = await create(shards, (1,))
+    async with client_of(shards[0]) as client:
+        await drain(client)
+        await client.add_partitions("jobs", partition_count=2)
+        assert not await client.has_ordered_queue("jobs")
+        await client.configure_queue("q", ORDER)
+        assert await client.has_ordered_queue("jobs")
+        assert not await client.has_ordered_queue("jobs.dead")
+        await client.add_partitions("jobs", partition_count=3)
+    # Kafka's clients take this way.
+    await first.admin.by_leader(AddPartitions(first.reads.topic_id("jobs"), 4))
+    assert caplog.text.count("topic=jobs groups='q'") == 2

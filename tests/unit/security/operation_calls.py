@@ -44,6 +44,9 @@ NAMING = {
     ),
     "FetchOffsets": log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION]),
     "DeleteOffsets": log_pb2.DeleteOffsetsRequest(group=NAME, partitions=[PARTITION]),
+    "ChangeJobs": log_pb2.ChangeJobsRequest(
+        group=NAME, change=log_pb2.JOB_CHANGE_CANCEL, jobs=[{"topic": NAME}]
+    ),
     "TakeJobs": log_pb2.TakeJobsRequest(group=NAME, topic=NAME, count_max=1),
     "ConfigureQueue": log_pb2.ConfigureQueueRequest(
         group=NAME, configs={"errors.deadletterqueue.topic.name": NAME}

@@ -2949,6 +2949,11 @@ class QueuesStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ListJobsRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ListJobsResponse.FromString,
                 _registered_method=True)
+        self.ChangeJobs = channel.unary_unary(
+                '/log.v1.Queues/ChangeJobs',
+                request_serializer=log_dot_v1_dot_log__pb2.ChangeJobsRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ChangeJobsResponse.FromString,
+                _registered_method=True)
         self.ConfigureQueue = channel.unary_unary(
                 '/log.v1.Queues/ConfigureQueue',
                 request_serializer=log_dot_v1_dot_log__pb2.ConfigureQueueRequest.SerializeToString,
@@ -3034,6 +3039,15 @@ class QueuesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ChangeJobs(self, request, context):
+        """Retries or cancels jobs that are not running, and answers for each. After OUTCOME_UNKNOWN, some
+        jobs may have changed; after any other error, none has. It fails with NO_LEADER while a new
+        leader waits for workers to claim their jobs, and for a job behind an open transaction.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ConfigureQueue(self, request, context):
         """Creates a queue unless it exists, and changes the given settings.
         """
@@ -3097,6 +3111,11 @@ def add_QueuesServicer_to_server(servicer, server):
                     servicer.ListJobs,
                     request_deserializer=log_dot_v1_dot_log__pb2.ListJobsRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ListJobsResponse.SerializeToString,
+            ),
+            'ChangeJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeJobs,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ChangeJobsRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ChangeJobsResponse.SerializeToString,
             ),
             'ConfigureQueue': grpc.unary_unary_rpc_method_handler(
                     servicer.ConfigureQueue,
@@ -3288,6 +3307,33 @@ class Queues:
             '/log.v1.Queues/ListJobs',
             log_dot_v1_dot_log__pb2.ListJobsRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ListJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Queues/ChangeJobs',
+            log_dot_v1_dot_log__pb2.ChangeJobsRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ChangeJobsResponse.FromString,
             options,
             channel_credentials,
             insecure,

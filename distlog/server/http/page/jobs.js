@@ -1,9 +1,10 @@
 // The unfinished jobs and the latest dead letters of a queue, with their errors.
 
 import { Failure, get, readMerged, url } from "./api.js";
-import { h } from "./dom.js";
-import { count, duration, time } from "./format.js";
-import { badge, muted, needs, pager, problem, section, table, withQuery } from "./parts.js";
+import { h, harmless } from "./dom.js";
+import { bytesOf, count, duration, hex, time } from "./format.js";
+import { cancelJob, retryJob } from "./job_actions.js";
+import { badge, button, muted, needs, pager, problem, section, table, withQuery } from "./parts.js";
 
 /** @typedef {import("./api.js").Got<"/v1/queues/{group}">} Queue */
 /** @typedef {import("./api.js").Got<"/v1/queues/{group}/jobs">} JobPage */
@@ -68,13 +69,14 @@ function untilDenied(load) {
 /** @param {Error} error */
 const isDenial = (error) => error instanceof Failure && error.reason === "NOT_AUTHORIZED";
 
-/** @param {JobPage | Error} page @param {string | null} cursor */
-export function jobSection(page, cursor) {
+/** @param {JobPage | Error} page @param {string | null} cursor @param {Queue} queue @param {() => void} refresh */
+export function jobSection(page, cursor, queue, refresh) {
   if (page instanceof Error) return section("Jobs", isDenial(page) ? needs("consume", "the queue and its topics") : problem(page));
+  const columns = { ...jobColumns(page), Actions: (/** @type {Job} */ job) => jobButtons(job, page.time_ms, queue, refresh) };
   const links = { First: !!cursor && withQuery({ cursor: null }), Next: !!page.cursor && withQuery({ cursor: page.cursor }) };
   return section(
     "Jobs",
-    page.jobs.length ? table(page.jobs, jobColumns(page), "jobs") : muted("No job is running, retried or delayed."),
+    page.jobs.length ? table(page.jobs, columns, "jobs") : muted("No job is running, retried or delayed."),
     !!(cursor || page.cursor) && pager("Jobs that have failed come first, and delayed jobs last.", links, "jobs"),
   );
 }
@@ -87,12 +89,31 @@ function jobColumns({ jobs, time_ms }) {
   return {
     Job: (job) => recordLink(job.topic, job.partition, job.offset),
     ...(jobs.some((job) => job.task_name) && { Task: task }),
+    ...(jobs.some((job) => !job.task_name && (job.key || !job.is_key_known)) && { Key: keyText }),
     State: (job) => badge(job.state, TONES[job.state]),
     "#Attempts": (job) => count(job.attempt_count),
     ...(jobs.some((job) => job.blocked_count) && { "#Blocks": (job) => count(job.blocked_count) }),
     "Due or worker": (job) => (job.member_id ? h("code", {}, job.member_id) : due(job)),
     "Last error": (job) => errorText(job.error),
   };
+}
+
+/** @param {Job} job */
+function keyText({ key, is_key_known }) {
+  if (!key) return muted(is_key_known ? "–" : "unknown");
+  const text = key.text ?? hex(bytesOf(key));
+  return h("code", { class: "job-key", title: harmless(text) }, text);
+}
+
+/** Whoever may list a job may also change it. @param {Job} job @param {number} nowMs @param {Queue} queue @param {() => void} refresh */
+function jobButtons(job, nowMs, { name, configs }, refresh) {
+  const mayRetry = job.due_ms > nowMs && job.state !== "failed";
+  return h(
+    "div",
+    { class: "job-buttons" },
+    mayRetry && button("Retry", () => retryJob(name, job, refresh)),
+    job.state !== "running" && button("Cancel", () => cancelJob(name, job, !!configs[DEAD_LETTER_TOPIC], refresh)),
+  );
 }
 
 /** @param {LogRecord[] | Error} letters @param {Queue} queue */

@@ -287,12 +287,12 @@ export function form(content, buttons, submit, kind = "stack") {
  * Open a dialog with a form.  It closes when `submit` returns; the returned text appears as a message.  Null keeps it open.
  * @param {string} title @param {Child} content @param {string} action @param {(values: Record<string, string>) => Promise<string | null>} submit
  */
-export function ask(title, content, action, submit, kind = "primary") {
+export function ask(title, content, action, submit, kind = "primary", dismissal = "Cancel") {
   // A button that loads something first can be clicked again meanwhile.
   if (document.querySelector("dialog[open]")?.ariaLabel === title) return;
   const dialog = h("dialog", { "aria-label": title });
   dialog.onclose = () => dialog.remove();
-  const buttons = [button("Cancel", () => dialog.close()), h("button", { class: kind }, action)];
+  const buttons = [button(dismissal, () => dialog.close()), h("button", { class: kind }, action)];
   dialog.append(
     h("h2", {}, title),
     form(content, buttons, async (values) => {

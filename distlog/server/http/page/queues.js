@@ -1,9 +1,10 @@
 // Queues: the list, and one queue with its jobs, partitions, workers and settings.
 
 import { get, send, url } from "./api.js";
-import { h } from "./dom.js";
+import { h, patch } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { some } from "./groups.js";
+import { pauseQueue, resumeQueue, retryAll } from "./job_actions.js";
 import { DEAD_LETTER_TOPIC, jobLoader, jobSection, letterSection } from "./jobs.js";
 import {
   ask,
@@ -30,13 +31,16 @@ import { outageNotice } from "./shards.js";
 /** @type {Record<string, (of: Counts) => import("./dom.js").Child>} */
 const COUNTS = {
   "#Waiting": (of) => count(of.waiting_count),
-  "#Locked": (of) => count(of.locked_count),
-  "#Delayed": (of) => count(of.delayed_count),
-  "#Dead": (of) => count(of.dead_count),
+  "#Running": (of) => count(of.locked_count),
+  "#Delayed or retried": (of) => count(of.delayed_count),
+  "#Dead letters": (of) => count(of.dead_count),
   "#Oldest": (of) => (of.waiting_count || of.locked_count ? duration(of.oldest_age_ms) : muted("–")),
 };
 /** @type {typeof COUNTS} */
 const ORDERED_COUNTS = { ...COUNTS, "#Blocked": (of) => count(of.blocked_count) };
+
+/** @param {Pick<Queue, "is_ordered" | "is_paused">} queue */
+const modes = (queue) => [queue.is_ordered && [" ", badge("ordered")], queue.is_paused && [" ", badge("paused", "warning")]];
 
 /** @param {string} topic */
 const topicLink = (topic) => h("a", { href: url("/topics/{topic}", { topic }) }, topic);
@@ -52,7 +56,7 @@ export function queuesView({ root, signal }) {
       const rows = table(filtered(queues), {
         Name: (each) => [
           h("a", { href: url("/queues/{group}", { group: each.name }) }, each.name),
-          each.is_ordered && [" ", badge("ordered")],
+          ...modes(each),
           (!!each.problem || each.fullness >= 1) && [" ", badge("stuck", "error")],
         ],
         ...(queues.some((each) => each.is_ordered) ? ORDERED_COUNTS : COUNTS),
@@ -75,27 +79,36 @@ export function queuesView({ root, signal }) {
 export function queueView({ root, name, query, rights, signal }) {
   const cursor = query.get("cursor");
   const loadJobs = jobLoader(name, cursor, signal);
+  const badges = h("span");
+  const buttons = h("div", { class: "row" });
+  /** @type {() => unknown} */
+  const refresh = () => state.refresh();
   const state = live(
     signal,
     async () => {
       const queue = await get("/v1/queues/{group}", { group: name }, signal);
       return { queue, ...(await loadJobs(queue)) };
     },
-    ({ queue, jobs, letters }) => [
-      h("div", { class: "stack" }, notices(queue), totals(queue)),
-      jobSection(jobs, cursor),
-      !!queue.configs[DEAD_LETTER_TOPIC] && letterSection(letters, queue),
-      ...details(queue),
-    ],
+    ({ queue, jobs, letters }) => {
+      const hasRetries = !(jobs instanceof Error) && jobs.jobs.some((job) => job.state === "retried");
+      patch(badges, modes(queue));
+      patch(
+        buttons,
+        hasRetries && button("Retry all", () => retryAll(name, refresh)),
+        rights.group.includes("administer") && [
+          queue.is_paused ? button("Resume", () => resumeQueue(queue, refresh)) : button("Pause", () => pauseQueue(queue, refresh)),
+          button("Send dead letters back", () => redrive(name, refresh)),
+        ],
+      );
+      return [
+        h("div", { class: "stack" }, notices(queue), totals(queue)),
+        jobSection(jobs, cursor, queue, refresh),
+        !!queue.configs[DEAD_LETTER_TOPIC] && letterSection(letters, queue),
+        ...details(queue),
+      ];
+    },
   );
-  root.append(
-    heading(
-      name,
-      h("a", { href: url("/queues") }, "All queues"),
-      rights.group.includes("administer") && button("Send dead letters back", () => redrive(name, state.refresh)),
-    ),
-    state.element,
-  );
+  root.append(heading(name, [h("a", { href: url("/queues") }, "All queues"), badges], buttons), state.element);
 }
 
 /** @param {Queue} queue */
@@ -105,6 +118,7 @@ function notices(queue) {
     ? "The queue reads no further in a partition, because too many jobs are blocked, retried or delayed. New keys wait."
     : "The queue hands out no new jobs, because too many wait for a retry.";
   return [
+    queue.is_paused && h("p", { class: "notice warning" }, "The queue is paused, and hands out no jobs. A retention still deletes them."),
     !!queue.problem && problem(`${whyHeld}: ${queue.problem}`),
     queue.fullness >= 1 && problem(whyFull),
     queue.delay_fullness >= 1 &&
@@ -120,7 +134,7 @@ function totals(queue) {
   const deadLetters = queue.configs[DEAD_LETTER_TOPIC];
   return stats({
     ...Object.fromEntries(Object.entries(countsOf(queue)).map(([title, cell]) => [title.slice(1), cell(queue)])),
-    "Dead letters": deadLetters ? topicLink(deadLetters) : "discarded",
+    "Dead-letter topic": deadLetters ? topicLink(deadLetters) : "none",
   });
 }
 
@@ -141,7 +155,7 @@ function details(queue) {
               Worker: (each) => h("code", {}, each.member_id),
               Client: (each) => each.client_id,
               Host: (each) => each.host,
-              "#Locked": (each) => count(each.locked_count),
+              "#Running": (each) => count(each.locked_count),
             },
             "workers",
           ),

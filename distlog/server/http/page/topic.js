@@ -123,7 +123,7 @@ function settings(topic, mayChange, latest) {
     h(
       "div",
       { class: "card padded narrow" },
-      form(fields, h("button", { class: "primary" }, "Save"), (values) => save(topic, values)),
+      form(fields, h("button", { class: "primary" }, "Save"), (values) => save(topic, values, latest().has_ordered_queue)),
     ),
     h(
       "div",
@@ -140,8 +140,8 @@ function settings(topic, mayChange, latest) {
   ];
 }
 
-/** @param {Topic} topic @param {Record<string, string>} values */
-function save(topic, values) {
+/** @param {Topic} topic @param {Record<string, string>} values @param {boolean} hasOrderedQueue */
+function save(topic, values, hasOrderedQueue) {
   const changes = changedSettings(values, topic.settings);
   const grown = Number(values.partitions) > topic.partition_count ? Number(values.partitions) : undefined;
   const isChanged = Object.keys(changes).length > 0;
@@ -153,6 +153,14 @@ function save(topic, values) {
     isChanged && h("p", {}, `The topic will keep: ${kept}. Other records are removed for good.`),
     !!grown &&
       h("p", {}, `It will have ${plural(grown, "partition")}. New records of a key can then go to another partition than its old ones.`),
+    !!grown &&
+      hasOrderedQueue &&
+      h(
+        "p",
+        { class: "notice warning" },
+        "An ordered queue reads this topic. New jobs of a key can overtake its old ones, so stop the producers until these are finished. ",
+        "One partition serves any number of workers.",
+      ),
     !!grown &&
       isCompacted &&
       h(

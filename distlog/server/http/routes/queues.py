@@ -8,10 +8,12 @@ from typing import Any, TypeVar
 from msgspec import UNSET, Struct
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.queue_pause import pause_configs
+from distlog.errors import InvalidRequest
 from distlog.records.kafka import KafkaRecord
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
-from distlog.server.http.routes.reading import shown_records
+from distlog.server.http.routes.reading import shown_data, shown_records
 from distlog.server.http.routing import Call, Route
 
 # The most gRPC calls that one request for a redrive makes.
@@ -28,6 +30,10 @@ class QueueRoutes:
             Route("PATCH", "/v1/queues/{group}", self.configure_queue, 204),
             Route("DELETE", "/v1/queues/{group}", self.delete_queue, 204),
             Route("GET", "/v1/queues/{group}/jobs", self.list_jobs),
+            Route("POST", "/v1/queues/{group}/retry", self.retry_jobs),
+            Route("POST", "/v1/queues/{group}/cancel", self.cancel_jobs),
+            Route("POST", "/v1/queues/{group}/pause", self.pause_queue, 204),
+            Route("POST", "/v1/queues/{group}/resume", self.resume_queue, 204),
             Route("POST", "/v1/queues/{group}/take", self.take_jobs),
             Route("POST", "/v1/queues/{group}/settle", self.settle_jobs, 204),
             Route("POST", "/v1/queues/{group}/redrive", self.redrive_queue),
@@ -53,6 +59,7 @@ class QueueRoutes:
             found.queue,
             topics=list(found.queue.topics),
             configs=dict(sorted(found.configs.items())),
+            pause_raises_level=found.pause_raises_level,
             workers=[_shown(schemas.QueueMember, each) for each in found.workers],
             partitions=[
                 _shown(
@@ -72,8 +79,52 @@ class QueueRoutes:
         """
         request = log_pb2.ListJobsRequest(group=group, count_max=query.limit, cursor=query.cursor)
         page = await self._gateway.call(call.caller, request)
-        jobs = [_shown(schemas.UnfinishedJob, each, offset=str(each.offset)) for each in page.jobs]
+        jobs = []
+        for each in page.jobs:
+            key = shown_data(each.key, None) if each.HasField("key") else None
+            jobs.append(_shown(schemas.UnfinishedJob, each, offset=str(each.offset), key=key))
         return schemas.JobPage(jobs, page.cursor or None, page.time_ms)
+
+    async def retry_jobs(
+        self, call: Call, group: str, body: schemas.JobRefs
+    ) -> schemas.ChangedJobs:
+        """End the delay of retried or delayed jobs."""
+        return await self._change_jobs(call, group, body, log_pb2.JOB_CHANGE_RETRY)
+
+    async def cancel_jobs(
+        self, call: Call, group: str, body: schemas.Cancellation
+    ) -> schemas.ChangedJobs:
+        """Finish jobs without running them."""
+        change = log_pb2.JOB_CHANGE_DEAD_LETTER if body.dead_letter else log_pb2.JOB_CHANGE_CANCEL
+        return await self._change_jobs(call, group, body, change)
+
+    async def _change_jobs(
+        self, call: Call, group: str, body: schemas.JobRefs, change: log_pb2.JobChange
+    ) -> schemas.ChangedJobs:
+        request = log_pb2.ChangeJobsRequest(group=group, change=change)
+        for job in body.jobs:
+            request.jobs.add(
+                topic=job.topic,
+                partition=job.partition,
+                offset=schemas.int64("offset", job.offset),
+                key=None if job.key is None else _key_bytes(job.key),
+                attempt_count=job.attempt_count,
+            )
+        response = await self._gateway.call(call.caller, request)
+        return schemas.ChangedJobs([_shown(schemas.ChangedJob, each) for each in response.jobs])
+
+    async def pause_queue(self, call: Call, group: str) -> None:
+        """Hand out no jobs until the queue is resumed. This may raise the cluster level."""
+        await self._set_pause(call, group, is_paused=True)
+
+    async def resume_queue(self, call: Call, group: str) -> None:
+        """End the pause of a queue."""
+        await self._set_pause(call, group, is_paused=False)
+
+    async def _set_pause(self, call: Call, group: str, *, is_paused: bool) -> None:
+        with pause_configs(is_paused=is_paused) as configs:
+            request = log_pb2.ConfigureQueueRequest(group=group, configs=configs)
+            await self._gateway.call(call.caller, request)
 
     async def configure_queue(self, call: Call, group: str, body: schemas.QueueChange) -> None:
         """Create a queue unless it exists, and change the named settings."""
@@ -147,6 +198,14 @@ def _shown(kind: type[Shown], source: object, **own: Any) -> Shown:
     """Return a struct with the given fields, and the others from `source`."""
     copied = {name: getattr(source, name) for name in kind.__struct_fields__ if name not in own}
     return kind(**copied, **own)
+
+
+def _key_bytes(key: schemas.JobKey) -> bytes:
+    if key.text is not UNSET and key.base64 is UNSET:
+        return key.text.encode()
+    if key.base64 is not UNSET and key.text is UNSET:
+        return key.base64
+    raise InvalidRequest("key", "needs either text or base64")
 
 
 def _records(jobs: Iterable[log_pb2.Job]) -> Iterable[KafkaRecord]:

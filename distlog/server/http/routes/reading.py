@@ -407,15 +407,15 @@ def shown_records(
             partition,
             str(record.offset),
             record.timestamp_ms,
-            _shown(record.key, cut),
-            _shown(record.value, cut),
-            [schemas.Header(name, _shown(value, cut)) for name, value in record.headers],
+            shown_data(record.key, cut),
+            shown_data(record.value, cut),
+            [schemas.Header(name, shown_data(value, cut)) for name, value in record.headers],
         )
         for record in records
     ]
 
 
-def _shown(data: bytes | None, size_max: int | None) -> schemas.Data | None:
+def shown_data(data: bytes | None, size_max: int | None) -> schemas.Data | None:
     if data is None:
         return None
     part = data[:size_max]

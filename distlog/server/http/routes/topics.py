@@ -102,6 +102,7 @@ class TopicRoutes:
             **asdict(self._summary(found)),
             time_ms=self._log.clock.wall_ms(),
             partitions=partitions,
+            has_ordered_queue=self._log.queue_admin.has_ordered_queue(topic),
             unavailable_partitions=_unavailable(found) or UNSET,
         )
 

@@ -1,5 +1,6 @@
 """`distlog queue`, and queues in `distlog group` and `distlog doctor`, with a real node."""
 
+import io
 import json
 from types import SimpleNamespace
 
@@ -7,8 +8,10 @@ import pytest
 
 from distlog import SyncClient
 from distlog.api.log.v1 import log_pb2_grpc
+from distlog.cli.admin import queue
 from distlog.cli.main import main
 from distlog.errors import UpgradeNeeded
+from distlog.testing import node
 
 
 def test_life_of_a_queue(distlog, capsys):
@@ -50,26 +53,84 @@ def test_jobs_show_their_errors_as_text(distlog, capsys):
     error = "smtp is \x1b[2Jdown\nthe traceback"
     with SyncClient(distlog.address) as log, log.queue(topic, group=topic, ordered=True) as jobs:
         assert said("jobs", topic) == ["no job is running, retried or delayed"]
-        for key in (b"a", b"a", b"b"):
+        for key in (b"a", b"a", b"\x1b[2J\xff"):
             log.produce(topic, b"", key=key)
         next(jobs).retry(600, error).wait()
         next(jobs)
         assert said("jobs", topic, "--limit", "1") == [
-            "TOPIC PARTITION OFFSET STATE ATTEMPTS BLOCKS DUE ERROR",
-            f"{topic} 0 0 retried 1 1 in 10 minutes smtp is ?[2Jdown",
+            "TOPIC PARTITION OFFSET STATE ATTEMPTS BLOCKS DUE KEY ERROR",
+            f"{topic} 0 0 retried 1 1 in 10 minutes a smtp is ?[2Jdown",
             "",
             f"there are more jobs: add --cursor 1:{topic}:0:2",
         ]
         (worker,) = log.describe_queue(topic).workers
         assert said("jobs", topic, "--cursor", f"1:{topic}:0:2") == [
-            "TOPIC PARTITION OFFSET STATE ATTEMPTS WORKER",
-            f"{topic} 0 2 running 1 {worker.member_id}",
+            "TOPIC PARTITION OFFSET STATE ATTEMPTS WORKER KEY",
+            f"{topic} 0 2 running 1 {worker.member_id} ?[2J\\xff",
         ]
         assert json.loads("".join(said("jobs", topic, "--json")))["jobs"][0]["error"] == error
+        (job,) = json.loads("".join(said("jobs", topic, "--json", "--key", "\x1b[2J\udcff")))[
+            "jobs"
+        ]
+        assert (job["offset"], job["key_base64"]) == (2, "G1sySv8=")
         heading, counts = said("describe", topic)[3:5]
         assert (heading.split()[-1], counts.split()[-1]) == ("BLOCKED", "1")
     # Other tests expect a healthy node.
     said("delete", topic)
+
+
+def test_actions_on_jobs(distlog, capsys):
+    def said(*arguments, code=0):
+        assert main([*arguments, "--server", distlog.address]) == code
+        return " ".join("".join(capsys.readouterr()).split())
+
+    name = distlog.topic
+    job = f"{name}:0:0"
+    with SyncClient(distlog.address) as log, log.queue(name, group=name, ordered=True) as jobs:
+        log.produce(name, b"", key=b"ann")
+        running = next(jobs)
+        assert "pause the queue" in said("queue", "cancel", name, job, code=1)
+        assert said("queue", "pause", name, "--yes") == f"paused {name}"
+        running.retry(600).wait()
+        assert f"{name} paused" in said("queue", "list")
+        assert said("queue", "retry", name, "--all") == "made 1 retried job due now"
+        assert said("queue", "retry", name, job) == f"{job} is due now"
+        for wrong in ([], ["17"], [job, "--all"], ["--all", "--key", "ann"]):
+            said("queue", "retry", name, *wrong, code=2)
+        assert "another key" in said("queue", "cancel", name, job, "--key", "bob", code=1)
+        assert said("queue", "cancel", name, job, "--dead-letter") == f"{job} is cancelled"
+        assert '"result": "finished"' in said("queue", "cancel", name, job, "--json")
+        assert said("queue", "resume", name) == f"resumed {name}"
+        assert log.describe_queue(name).dead_count == 1
+    assert "warning: an ordered queue" in said("topic", "configure", name, "--partitions", "2")
+    said("queue", "delete", name)
+    assert "warning" not in said("topic", "configure", name, "--partitions", "3")
+
+
+class Keyboard(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.fixture
+def new_node():
+    with node() as started:
+        yield started
+
+
+@pytest.mark.slow
+def test_terminal_asks_before_the_level_rises(new_node, capsys, monkeypatch):
+    def run(typed, *arguments):
+        monkeypatch.setattr("sys.stdin", Keyboard(typed))
+        code = main(["queue", *arguments, "--server", new_node.address])
+        return code, "cluster level" in capsys.readouterr().out
+
+    monkeypatch.setattr(queue, "is_terminal", lambda _stream: True)
+    assert run("", "configure", "q") == (0, False)
+    assert run("no", "configure", "q", "distlog.pause.enable=true") == (1, True)
+    assert run("no", "pause", "q") == (1, True)
+    assert run("yes", "pause", "q") == (0, True)
+    assert run("", "pause", "q") == (0, False)
 
 
 def test_older_leader_needs_an_upgrade(distlog, monkeypatch):

@@ -139,6 +139,7 @@ SettleJobs group:mail           - - - - - - +
 ListQueues                      + + + + + + +
 DescribeQueue group:mail        - - - - + - +
 ListJobs group:mail             - - - - - - +
+ChangeJobs group:mail           - - - - - - +
 ConfigureQueue group:mail       - - - - - - +
 ResetQueue group:mail           - - - - - - +
 DeleteQueue group:mail          - - - - - - +
@@ -270,6 +271,9 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "ListQueues": lambda group: log_pb2.ListQueuesRequest(),
     "DescribeQueue": lambda group: log_pb2.DescribeQueueRequest(group=named(group)),
     "ListJobs": lambda group: log_pb2.ListJobsRequest(group=named(group)),
+    "ChangeJobs": lambda group: log_pb2.ChangeJobsRequest(
+        group=named(group), change=log_pb2.JOB_CHANGE_RETRY, jobs=[{"topic": "bills"}]
+    ),
     "ConfigureQueue": lambda group: log_pb2.ConfigureQueueRequest(group=named(group)),
     "ResetQueue": lambda group: log_pb2.ResetOffsetsRequest(group=named(group), earliest=True),
     "DeleteQueue": lambda group: log_pb2.DeleteQueueRequest(group=named(group)),

@@ -34,7 +34,7 @@ ACTIONS = {
     ),
     "consume": (
         "Consume ConsumeStream ConsumeRecords ConsumeBatch AttendGroup LeaveGroup CommitOffsets "
-        "Work TakeJobs SettleJobs ListJobs"
+        "Work TakeJobs SettleJobs ListJobs ChangeJobs"
     ),
     "describe": (
         "OffsetForTime DescribeTopic WatchTopic "
@@ -75,7 +75,7 @@ async def test_every_call_follows_table(subject: str) -> None:
                 # An allowed call may fail only because the topic, the lock or the shard is missing,
                 # or the topic exists, or is no mirror.
                 odd_methods = ("CreateTopic", "SettleJobs", "ReplaceShard", "AppendMirrored")
-                odd_methods += ("PlanMove", "StartMove", "CancelMove", "ResumeMove")
+                odd_methods += ("PlanMove", "StartMove", "CancelMove", "ResumeMove", "ChangeJobs")
                 is_odd = row.topic == "nowhere" or row.method in odd_methods
                 assert is_odd or not isinstance(answer, DistlogError), where
                 assert answer is not None, where
