@@ -402,14 +402,16 @@ class GroupCoordinator:
         """
         return self._known_state.partitions_seen
 
-    def targets(self, name: str) -> Mapping[str, Sequence[TopicPartition]]:
+    def targets(self, view: GroupView) -> Mapping[str, Sequence[TopicPartition]]:
         """Return the partitions that each member will have when all moves are complete.
 
-        Raises the errors of `join`.
+        A follower knows of no moves, and returns the present partitions.
         """
-        running = self._find(name)
-        group = None if running is None else running.group
-        return group.targets() if isinstance(group, ConsumerGroup) else {}
+        running = self._running.get(view.name)
+        if running is not None and isinstance(running.group, ConsumerGroup):
+            return running.group.targets()
+        member_ids = [member.member_id for member in view.members]
+        return dict(zip(member_ids, self.assignments(view), strict=True))
 
     # --- Members that speak distlog's protocol ---------------------------------------------------
 
@@ -502,6 +504,10 @@ class GroupCoordinator:
     def describe(self, name: str) -> GroupView:
         """Return one group.  Raises GroupNotFound, and the errors of `join`."""
         self._lead()
+        return self.describe_here(name)
+
+    def describe_here(self, name: str) -> GroupView:
+        """As `describe`, on any node that has caught up.  A follower sees no rebalance."""
         stored = self._known_state.groups.find(name)
         running = self._running.get(name)
         if stored is None and (running is None or running.group.is_idle):
@@ -544,7 +550,7 @@ class GroupCoordinator:
 
     @property
     def _known_state(self) -> StateMachine:
-        assert self._state is not None, "a node that leads has a state"
+        assert self._state is not None, "a node that leads, or has caught up, has a state"
         return self._state
 
     def _lead(self) -> None:

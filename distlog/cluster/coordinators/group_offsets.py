@@ -240,13 +240,13 @@ class GroupOffsets:
         Raises the errors of `lead`.
         """
         self._lead()
-        return await self.committed_at_any_node(name, partitions)
+        await self._catch_up()
+        return self.committed_here(name, partitions)
 
-    async def committed_at_any_node(
+    def committed_here(
         self, name: str, partitions: Sequence[TopicPartition] | None = None
     ) -> dict[TopicPartition, CommittedOffset]:
-        """As `committed`, also on a follower, which first catches up.  Raises NoLeader."""
-        await self._catch_up()
+        """As `committed`, on any node that has caught up."""
         state = self._state()
         found: dict[TopicPartition, CommittedOffset] = {}
         if partitions is None:

@@ -58,6 +58,13 @@ const commands = {
         consumer.run({ eachMessage }).catch(failed);
       });
     }),
+  monitor: () =>
+    using(kafka.admin(), async (admin) => {
+      for await (const _ of readline.createInterface({ input: process.stdin })) {
+        const [offsets] = await admin.fetchOffsets({ groupId: topic, topics: [topic] });
+        console.log((await admin.describeGroups([topic])).groups[0].state, offsets.partitions[0].offset);
+      }
+    }),
   administer: () =>
     using(kafka.admin(), async (admin) => {
       const resource = { type: ConfigResourceTypes.TOPIC, name: topic };

@@ -37,9 +37,9 @@ INTENDED = (
         },
     ),
     Difference(
-        "Beside an error, some ids, epochs, names and authorized operations have other "
+        "Beside an error, some ids, epochs, offsets, names and authorized operations have other "
         "placeholders",
-        "clients do not read them after that error",
+        "clients do not read them after that error, [except librdkafka](#answers-for-librdkafka)",
         {
             "DeleteTopics": r"\(error 42\).topic_id: zero -> set$",
             "DescribeQuorum": r"\(error 3\).leader_(id|epoch): 0 -> -1$",
@@ -48,6 +48,7 @@ INTENDED = (
             ),
             "DescribeTransactions": r"\(error 105\).producer_(id: set|epoch: 0) -> -1$",
             "JoinGroup": r"\(error \d+\).protocol_name: None -> empty$",
+            "TxnOffsetCommit": r"\(error 88\).committed_offset: -1 -> -1000$",
         },
     ),
     Difference(

@@ -1,6 +1,6 @@
 """Metadata lists a dead node for a while.
 
-librdkafka's transactional producer hangs if its coordinator vanishes at once.
+librdkafka's transactional producer and its admin client hang if their coordinator vanishes at once.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import pytest
 from distlog.cluster.peers import LOST_LISTED_S
 from distlog.node.membership.known_peers import VOTERS_WAIT_S
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
+from tests.support.kafka_protocol import Key, request
 from tests.support.running import run_by
 from tests.support.stories import followers, simulated, wait_for_leader
 
@@ -22,7 +23,7 @@ def kafka_addresses(monkeypatch):
 
 
 @run_by(simulated)
-async def test_dead_leader_stays_listed_only_briefly_and_with_topics(cluster):
+async def test_dead_leader_stays_listed_briefly_for_some_requests(cluster):
     await wait_for_leader(cluster)
     dead = cluster.leader()
     dead.kill()
@@ -31,6 +32,8 @@ async def test_dead_leader_stays_listed_only_briefly_and_with_topics(cluster):
     living = set(cluster.machines) - {dead.name}
     assert await hosts("default") == living | {dead.name}
     assert await hosts() == living
+    (follower,) = living - {cluster.leader().name}
+    assert await (await asker(cluster[follower], "librdkafka"))() == living | {dead.name}
     await asyncio.sleep(LOST_LISTED_S)
     assert await hosts("default") == living
 
@@ -65,9 +68,11 @@ async def test_metadata_does_not_wait_if_the_leader_stayed(cluster):
         assert cluster.leader().name in await (await asker(restarted))("default")
 
 
-async def asker(machine):
+async def asker(machine, software="other"):
     """Return a function that asks a machine for Metadata, and returns the brokers' hosts."""
     connection = await (await port_of(machine)).connect()
+    names = {"client_software_name": software, "client_software_version": "2"}
+    await connection.call(request(Key.API_VERSIONS, 3, names))
 
     async def hosts(*topics: str) -> set[str]:
         return (await listing(connection, *topics)).hosts

@@ -7,7 +7,14 @@ import time
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient
 
 from distlog import SyncClient
 
@@ -32,12 +39,18 @@ def partitions(distlog_cluster):
 
 
 @pytest.fixture
-def committer(distlog_cluster, partitions):
+def software():
+    return "confluent-kafka-python"
+
+
+@pytest.fixture
+def committer(distlog_cluster, partitions, software):
     """Yield a consumer that has committed the offsets 1."""
     settings = {
         "bootstrap.servers": distlog_cluster.kafka_address,
         "group.id": distlog_cluster.topic,
         "enable.auto.commit": False,
+        "client.software.name": software,
     }
     with closing(Consumer(settings)) as found:
         offsets = [TopicPartition(each.topic, each.partition, 1) for each in partitions]
@@ -91,6 +104,7 @@ def test_committed_finds_the_new_leader(consumer, partitions):
     assert [each.offset for each in consumer.committed(partitions, TIMEOUT_S)] == [1, 1]
 
 
+@pytest.mark.parametrize("software", ["another-name"])
 def test_assignment_changes_while_offsets_are_unstable(distlog_cluster, committer, partitions):
     settings = {
         "bootstrap.servers": distlog_cluster.kafka_address,
@@ -112,3 +126,23 @@ def test_assignment_changes_while_offsets_are_unstable(distlog_cluster, committe
     producer.commit_transaction(TIMEOUT_S)
     values, errors = first_messages(committer, 2)
     assert values == {0: b"last", 1: b"next"}, errors
+
+
+def test_admin_client_outlives_its_coordinator(distlog_cluster, former_leader, committer):
+    group = distlog_cluster.topic
+    admin = AdminClient({"bootstrap.servers": distlog_cluster.kafka_address})
+
+    def offsets():
+        answer = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group]
+        return [each.offset for each in answer.result().topic_partitions]
+
+    assert offsets() == [1, 1]
+    with SyncClient(distlog_cluster.address) as log:
+        log.transfer_leadership()
+    assert distlog_cluster.leader != former_leader
+    assert offsets() == [1, 1]
+    assert admin.describe_consumer_groups([group])[group].result().state.name == "EMPTY"
+    distlog_cluster.isolate(former_leader)
+    # After Kafka's own code, this process would crash.
+    with pytest.raises(KafkaException, match="REQUEST_TIMED_OUT"):
+        offsets()

@@ -24,7 +24,7 @@ from distlog.server.kafka.messages.consumer_group_describe import (
     TopicPartitions,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, group_operations
-from distlog.server.kafka.steps.leadership import confirm_coordinator
+from distlog.server.kafka.steps.leadership import confirm_groups
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import uuid_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -39,11 +39,7 @@ CONSUMER_MEMBER = 1
 async def consumer_group_describe(
     context: KafkaContext, request: Request, body: ConsumerGroupDescribeRequest
 ) -> ConsumerGroupDescribeResponse:
-    refusal = None
-    try:
-        await confirm_coordinator(context, request)
-    except DistlogError as error:
-        refusal = error
+    refusal = await confirm_groups(context, request)
     groups = []
     async for name in paced(dict.fromkeys(body.group_ids)):
         if refusal:
@@ -63,11 +59,11 @@ async def _group(
     access = check_group(request, name)
     groups = context.log.groups
     check_group_name(name)
-    view = groups.describe(name)
+    view = groups.describe_here(name)
     if not view.has_epochs:
         raise GroupNotFound(name)
     owned = groups.assignments(view)
-    targets = groups.targets(name)
+    targets = groups.targets(view)
     subscriptions = [Subscription.decode(each.subscription) async for each in paced(view.members)]
     topics = {each.topic for partitions in (*owned, *targets.values()) for each in partitions}
     topics.update(*(each.names for each in subscriptions))

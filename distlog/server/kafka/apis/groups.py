@@ -34,7 +34,7 @@ from distlog.server.kafka.messages.list_groups import (
     ListGroupsResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import group_operations
-from distlog.server.kafka.steps.leadership import confirm_coordinator
+from distlog.server.kafka.steps.leadership import confirm_coordinator, confirm_groups
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.share_groups import SHARE, state_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -97,11 +97,8 @@ def _all_groups(context: KafkaContext) -> list[ListedGroup]:
 async def describe_groups(
     context: KafkaContext, request: Request, body: DescribeGroupsRequest
 ) -> DescribeGroupsResponse:
-    code = 0
-    try:
-        await confirm_coordinator(context, request)
-    except DistlogError as error:
-        code = group_code_of(error)
+    refusal = await confirm_groups(context, request)
+    code = group_code_of(refusal) if refusal else Code.NONE
     groups = [
         _absent(request, name, code) if code else _describe(context, request, name)
         async for name in paced(dict.fromkeys(body.groups))
@@ -118,7 +115,7 @@ async def describe_groups(
 def _describe(context: KafkaContext, request: Request, name: str) -> DescribedGroup:
     try:
         check_group(request, name)
-        group = context.log.groups.describe(name)
+        group = context.log.groups.describe_here(name)
         if group.has_epochs:
             # As in Kafka, only ConsumerGroupDescribe shows a group of the consumer protocol.
             raise GroupNotFound(name)

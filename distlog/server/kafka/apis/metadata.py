@@ -88,13 +88,14 @@ async def metadata(
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(partial(_partitions, request, brokers))
-    # A transactional producer of librdkafka 2.10 or later hangs if its group's coordinator vanishes
-    # from this list before the producer has found the next coordinator.  So the list includes
-    # recently lost brokers, unless the request names no topics.  Such requests come from admin
-    # clients, which would wait for a lost broker.
+    # A transactional producer or an admin client of librdkafka 2.10 or later hangs if a group's
+    # coordinator vanishes from this list before the client has found the next one.  So the list
+    # includes recently lost brokers if the request names topics, or is the one that librdkafka
+    # sends on each new connection.  The others come from tools, which would wait for a lost broker.
+    lists_lost = body.topics or (request.caller.is_librdkafka and body.topics is not None)
     listed: list[Broker] = []
     for shard in brokers.values():
-        listed += shard.reachable + (shard.lost if body.topics else ())
+        listed += shard.reachable + (shard.lost if lists_lost else ())
     may_be_aiokafka = not request.caller.software and request.version <= AIOKAFKA_VERSION_MAX
     if is_incomplete and may_be_aiokafka:
         # aiokafka forgets a topic that is missing or has an error, and its group then idles for

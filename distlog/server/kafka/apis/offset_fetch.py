@@ -3,20 +3,20 @@
 With `require_stable`, a partition has an error while an open transaction may still change its
 offset.  The client then asks again.
 
-Followers answer librdkafka too, because it cannot recover from NOT_COORDINATOR: its admin client
+Followers answer too, because librdkafka cannot recover from NOT_COORDINATOR: its admin client
 crashes the process (its issue 5040), and its consumer stalls (5586).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from distlog.errors import DistlogError
 from distlog.records.kafka.header import leader_epoch
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import read_deadline
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import merged, paced, together
 from distlog.server.kafka.handling.request import Api, Request
@@ -33,6 +33,7 @@ from distlog.server.kafka.messages.offset_fetch import (
     OffsetFetchResponseTopics,
 )
 from distlog.server.kafka.steps.brokers import all_brokers
+from distlog.server.kafka.steps.leadership import confirm_groups
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import OFFSETS_BY_ID, find_uuid, resolve
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -46,8 +47,9 @@ NO_OFFSET = CommittedOffset(0, 0, -1)
 # librdkafka's RD_KAFKA_OFFSET_STORED, which makes it ask for the committed offset again.  If its
 # assignment has changed during the request, it starts an unstable partition at the offset in the
 # response.  With NO_OFFSET it would go on by `auto.offset.reset`, and skip or repeat records.
+# All clients get this offset, because librdkafka can have any name.  The others ignore it.
 ASK_AGAIN = CommittedOffset(0, 0, -1000)
-# librdkafka sends this version from 1.6 on.  Older ones do not all retry after KAFKA_STORAGE_ERROR.
+# librdkafka sends this version from 1.6 on.  Older ones do not all retry an OffsetFetch.
 LIBRDKAFKA_RETRIES = 7
 
 
@@ -67,19 +69,14 @@ class GroupOffsets(NamedTuple):
 async def offset_fetch(
     context: KafkaContext, request: Request, body: OffsetFetchRequest
 ) -> OffsetFetchResponse:
+    refusal = await confirm_groups(context, request)
+    read = partial(_committed, context, request, refusal=refusal, is_stable=body.require_stable)
     if request.version < 8:
-        group = await _committed(
-            context, request, body.group_id, body.topics, is_stable=body.require_stable
-        )
+        group = await read(body.group_id, body.topics)
         topics = _topics(request, group, OffsetFetchResponseTopic, OffsetFetchResponsePartition)
         return OffsetFetchResponse(topics=topics, error_code=request.note(group.code))
     wanted = merged((each.group_id, each.topics) for each in body.groups)
-    found = await together(
-        lambda name: _committed(
-            context, request, name, wanted[name], is_stable=body.require_stable
-        ),
-        [*wanted],
-    )
+    found = await together(lambda name: read(name, wanted[name]), [*wanted])
     groups = [
         OffsetFetchResponseGroup(
             group_id=name,
@@ -92,14 +89,21 @@ async def offset_fetch(
 
 
 async def _committed(
-    context: KafkaContext, request: Request, group: str, wanted: RequestedTopics, *, is_stable: bool
+    context: KafkaContext,
+    request: Request,
+    group: str,
+    wanted: RequestedTopics,
+    *,
+    refusal: DistlogError | None,
+    is_stable: bool,
 ) -> GroupOffsets:
     """Return the committed offsets of a group, for topics that the client may describe."""
     access = request.access()
     by_id = request.version >= OFFSETS_BY_ID
     named = merged((_key(each, by_id), each.partition_indexes) for each in wanted or ())
+    find = partial(resolve, context.log, access=access, has_caught_up=refusal is None)
     topics = [
-        (key, *resolve(context.log, key, access), list(dict.fromkeys(numbers or ())))
+        (key, *find(key), list(dict.fromkeys(numbers or ())))
         async for key, numbers in paced(named.items())
     ]
     allowed = [
@@ -108,15 +112,16 @@ async def _committed(
         if not code
         for number in numbers
     ]
+    if refusal is None:
+        try:
+            check_group(request, group)
+        except DistlogError as error:
+            refusal = error
+    if refusal is not None:
+        return _refusal(request, GroupOffsets(group_code_of(refusal), topics, {}))
     offsets = context.log.groups.offsets
-    read = offsets.committed_at_any_node if request.caller.is_librdkafka else offsets.committed
-    try:
-        check_group(request, group)
-        async with read_deadline(context.limits.read_timeout_s):
-            found = await read(group, None if wanted is None else allowed)
-        unstable = offsets.unstable(group) if is_stable else set()
-    except DistlogError as error:
-        return _refusal(request, GroupOffsets(group_code_of(error), topics, {}))
+    found = offsets.committed_here(group, None if wanted is None else allowed)
+    unstable = offsets.unstable(group) if is_stable else set()
     # Hide leader epochs that may stem from another cluster:
     # - An epoch later than the current epoch was copied.  Java's consumer would ignore all metadata
     #   until this cluster has reached that epoch.
@@ -143,19 +148,20 @@ async def _committed(
 def _refusal(request: Request, refused: GroupOffsets) -> GroupOffsets:
     """Return a refusal with the codes after which the client asks the present coordinator.
 
-    After NOT_COORDINATOR, librdkafka's consumer never asks again, and reads nothing (its issue
-    5586).  Only KAFKA_STORAGE_ERROR makes it both look for the coordinator and retry.
+    Each code that makes librdkafka look for the coordinator crashes its admin client.  So it gets
+    a code that it only retries, and the closed connection makes it look.  Java's client and
+    aiokafka would raise after these answers.
 
     librdkafka does not retry a request if its assignment has changed meanwhile.  From 2.4 on, it
     then makes a new request for each partition with STALE_MEMBER_EPOCH.
     """
     can_retry = request.caller.is_librdkafka and request.version >= LIBRDKAFKA_RETRIES
-    # A request for all topics comes from the admin API, which never retries.
-    if refused.code != Code.NOT_COORDINATOR or not can_retry or not refused.topics:
+    if refused.code != Code.NOT_COORDINATOR or not can_retry:
         return refused
     # Metrics and traces keep the true cause.
     request.note(refused.code)
-    return refused._replace(code=Code.KAFKA_STORAGE_ERROR, partition_code=Code.STALE_MEMBER_EPOCH)
+    request.closes_connection = True
+    return refused._replace(code=Code.REQUEST_TIMED_OUT, partition_code=Code.STALE_MEMBER_EPOCH)
 
 
 def _key(topic: OffsetFetchRequestTopic | OffsetFetchRequestTopics, by_id: bool) -> str | bytes:
@@ -183,7 +189,7 @@ def _topics(
             partition = TopicPartition(name, number)
             found = group.offsets.get(partition, NO_OFFSET)
             own = Code.UNSTABLE_OFFSET_COMMIT if partition in group.unstable else Code.NONE
-            if own and request.caller.is_librdkafka:
+            if own:
                 found = ASK_AGAIN
             partitions.append(
                 partition_type(

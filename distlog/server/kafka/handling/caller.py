@@ -22,6 +22,8 @@ from distlog.server.common.gate import LOGGED_OUT, Access, Gate
 from distlog.server.common.quotas import ReadTurn
 from distlog.state.transaction_commands import TransactionalProducer
 
+LIBRDKAFKA_NAMES = ("confluent-kafka", "ClickHouse")
+
 
 @dataclass(slots=True)
 class Login:
@@ -103,8 +105,8 @@ class Caller:
 
     @property
     def is_librdkafka(self) -> bool:
-        """Tell whether the client is librdkafka, or one of Confluent's wrappers of it."""
-        return "rdkafka" in self.software or self.software.startswith("confluent-kafka")
+        """Tell whether the client has a known name of librdkafka.  Programs can set any other."""
+        return "rdkafka" in self.software or self.software.startswith(LIBRDKAFKA_NAMES)
 
     @property
     def needs_live_broker(self) -> bool:

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from distlog.errors import DistlogError, GroupMemberUnknown
 from distlog.server.common.deadlines import (
+    catch_up,
     confirm,
     confirm_leadership,
     confirmed_refusal,
@@ -41,6 +42,20 @@ async def confirm_coordinator(context: KafkaContext, request: Request) -> None:
     """Return if this node is the coordinator, and up to date.  Raises NotLeader and NoLeader."""
     request.check_scope()
     await confirm_leadership(context.log, context.limits.read_timeout_s)
+
+
+async def confirm_groups(context: KafkaContext, request: Request) -> DistlogError | None:
+    """Wait until this node has the current groups, rules and users.  Return why it has not.
+
+    Followers may then answer too.  They must, because librdkafka's admin client keeps asking a
+    group's former coordinator.
+    """
+    try:
+        request.check_scope()
+        await request.caller.catch_up(catch_up(context.log, context.limits.read_timeout_s))
+    except DistlogError as error:
+        return error
+    return None
 
 
 async def confirm_metadata(context: KafkaContext) -> None:

@@ -2,7 +2,7 @@
 
 Kafka has no response that refuses a whole request: each API reports errors in fields of its own.
 So a refusal is stored in the request.  The handler gets it from `Request.check_scope`, which the
-shared steps `check_group`, `permission_code` and `confirm_coordinator` call.
+shared steps `check_group`, `permission_code`, `confirm_coordinator` and `confirm_groups` call.
 """
 
 from __future__ import annotations

@@ -62,7 +62,9 @@ def find_uuid(log: ReplicatedLog, name: str) -> bytes:
         return ZERO_UUID
 
 
-def resolve(log: ReplicatedLog, topic: str | bytes, access: Access | None) -> tuple[str, int]:
+def resolve(
+    log: ReplicatedLog, topic: str | bytes, access: Access | None, *, has_caught_up: bool = False
+) -> tuple[str, int]:
     """Return the name and the `topic_code` of a topic that a request gives by name or by UUID."""
     if isinstance(topic, str):
         return topic, topic_code(topic, access)
@@ -72,7 +74,7 @@ def resolve(log: ReplicatedLog, topic: str | bytes, access: Access | None) -> tu
         name = None
     if name is None:
         # A follower or a data shard may not have applied the creation yet.
-        is_certain = log.is_leader and log.shards.is_controller
+        is_certain = has_caught_up or (log.is_leader and log.shards.is_controller)
         return "", Code.UNKNOWN_TOPIC_ID if is_certain else Code.NOT_LEADER_OR_FOLLOWER
     return name, topic_code(name, access)
 

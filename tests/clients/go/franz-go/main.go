@@ -116,6 +116,11 @@ func main() {
 				}
 			}
 		}
+	case "monitor":
+		admin := kadm.NewClient(connect())
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			fmt.Println(must(admin.DescribeGroups(ctx, name))[name].State, must(admin.FetchOffsets(ctx, name))[name][0].At)
+		}
 	case "administer":
 		admin := kadm.NewClient(connect())
 		check(must(admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: &os.Args[5]}}, name))[0].Err)

@@ -76,6 +76,8 @@ func main() {
 		check(must(sarama.NewSyncProducer(address, config)).SendMessages(records))
 	case "consume":
 		config.Consumer.Offsets.Initial = sarama.OffsetOldest
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+		config.Metadata.Retry.Max = 40
 		group := must(sarama.NewConsumerGroup(address, name, config))
 		running, stop := context.WithCancel(context.Background())
 		handler := &member{stop: stop}
@@ -84,6 +86,12 @@ func main() {
 			check(group.Consume(running, []string{name}, handler))
 		}
 		check(group.Close())
+	case "monitor":
+		admin := must(sarama.NewClusterAdmin(address, config))
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			offsets := must(admin.ListConsumerGroupOffsets(name, map[string][]int32{name: {0}}))
+			fmt.Println(must(admin.DescribeConsumerGroups([]string{name}))[0].State, offsets.GetBlock(name, 0).Offset)
+		}
 	case "administer":
 		admin := must(sarama.NewClusterAdmin(address, config))
 		change := map[string]sarama.IncrementalAlterConfigsEntry{"retention.ms": {Value: &os.Args[5]}}

@@ -15,6 +15,7 @@ from distlog.errors import OutcomeUnknown
 from distlog.security.authorizer import Authorizer
 from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.policy import Permission, Policy
+from distlog.server.common.authorization import follow_policy
 from distlog.server.kafka.steps.acl_view import AclOperation
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.storage.segment_files import SegmentLimits
@@ -287,3 +288,26 @@ async def test_follower_announces_requests_by_topic_id_at_any_level(node: Follow
     announced = (await node.call(Key.API_VERSIONS, 0)).api_keys
     assert node.log.status().level < 4
     assert {each.api_key: each.max_version for each in announced}[Key.PRODUCE] == 13
+
+
+@pytest.mark.parametrize(
+    ("key", "version", "values"),
+    [
+        (Key.OFFSET_FETCH, 7, {"group_id": "g", "topics": None, "require_stable": False}),
+        (Key.DESCRIBE_GROUPS, 5, {"groups": ["g"]}),
+        (Key.CONSUMER_GROUP_DESCRIBE, 0, {"group_ids": ["g"]}),
+    ],
+)
+@run_by(at_follower)
+async def test_follower_catches_up_before_it_checks_a_group(node, *, key, version, values):
+    await follow_policy(node.log.policy, node.authorizer, is_strict=True)
+    reads = node.log._attachment.replica.reads
+
+    async def revoke_and_wait():
+        del reads.wait
+        await node.leader.policy.change([Permission("root", "*", "*")], [EVERYBODY])
+        await reads.wait()
+
+    reads.wait = revoke_and_wait
+    answer = await node.call(key, version, include_authorized_operations=False, **values)
+    assert set(codes_in(answer)) == {Code.GROUP_AUTHORIZATION_FAILED}

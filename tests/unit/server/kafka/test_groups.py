@@ -163,15 +163,17 @@ async def test_committed_offsets_are_fetched(server: Serving, *, version: int) -
     if version >= 2:
         everything = await fetch("workers", None)
         assert [each.partition_index for each in everything.topics[0].partitions] == [0]
-    # Without an error here, the client would reset to the start or the end.
     server.node.change_role(is_leader=False, has_leader=True)
+    assert await fetch("workers", named) == found
+    # Without an error here, the client would reset to the start or the end.
+    server.node.change_role(is_leader=False, has_leader=False)
     moved = await fetch("workers", named)
     assert {each.error_code for each in moved.topics[0].partitions} == {Code.NOT_COORDINATOR}
     assert version < 2 or moved.error_code == Code.NOT_COORDINATOR
 
 
 MOVED = (Code.NOT_COORDINATOR, Code.NOT_COORDINATOR)
-RETRIED = (Code.KAFKA_STORAGE_ERROR, Code.STALE_MEMBER_EPOCH)
+RETRIED = (Code.REQUEST_TIMED_OUT, Code.STALE_MEMBER_EPOCH)
 
 
 @pytest.mark.parametrize(
@@ -179,44 +181,32 @@ RETRIED = (Code.KAFKA_STORAGE_ERROR, Code.STALE_MEMBER_EPOCH)
     [
         ("librdkafka", 7, RETRIED),
         ("confluent-kafka-python", 9, RETRIED),
+        ("ClickHouse", 9, RETRIED),
         ("librdkafka", 6, MOVED),
         ("apache-kafka-java", 9, MOVED),
     ],
 )
 @run_by(serve)
 async def test_only_librdkafka_gets_codes_to_retry(server, *, software, version, codes):
-    client = await server.connect()
-    names = {"client_software_name": software, "client_software_version": "2"}
-    await client.call(Key.API_VERSIONS, 3, names)
     server.node.change_role(is_leader=False, has_leader=False)
 
     async def fetch(topics):
+        client = await server.connect()
+        names = {"client_software_name": software, "client_software_version": "2"}
+        await client.call(Key.API_VERSIONS, 3, names)
         wanted = {"group_id": "workers", "topics": topics, "member_id": None, "member_epoch": -1}
         values = {**wanted, "groups": [wanted], "require_stable": True}
         answer = await client.call(Key.OFFSET_FETCH, version, values)
+        if codes == RETRIED:
+            assert await client.is_closed()
+        else:
+            assert not (await client.call(Key.API_VERSIONS, 3, names)).error_code
         return answer.groups[0] if version >= 8 else answer
 
     refused = await fetch([{"name": "default", "partition_indexes": (0,)}])
     assert (refused.error_code, refused.topics[0].partitions[0].error_code) == codes
-    assert (await fetch(None)).error_code == Code.NOT_COORDINATOR
+    assert (await fetch(None)).error_code == codes[0]
     assert server.listener.stats.by_api["OffsetFetch"].errors == {Code.NOT_COORDINATOR: 2}
-
-
-@pytest.mark.parametrize(
-    ("software", "code", "offsets"),
-    [("librdkafka", Code.NONE, [0]), ("apache-kafka-java", Code.NOT_COORDINATOR, [])],
-)
-@run_by(serve)
-async def test_follower_gives_offsets_only_to_librdkafka(server, *, software, code, offsets):
-    client = await server.connect()
-    names = {"client_software_name": software, "client_software_version": "2"}
-    await client.call(Key.API_VERSIONS, 3, names)
-    assert await commit(client, {"default": {0: 0}}) == [Code.NONE]
-    server.node.change_role(is_leader=False, has_leader=True)
-    values = {"group_id": "workers", "topics": None, "require_stable": False}
-    answer = await client.call(Key.OFFSET_FETCH, 7, values)
-    found = [each.committed_offset for topic in answer.topics for each in topic.partitions]
-    assert (answer.error_code, found) == (code, offsets)
 
 
 @run_by(serve)
