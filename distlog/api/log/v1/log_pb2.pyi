@@ -2482,14 +2482,16 @@ class ListSchemasRequest(_message.Message):
     def __init__(self, subject: _Optional[str] = ..., prefix: _Optional[str] = ..., schema_id: _Optional[int] = ..., referring_to: _Optional[_Union[SchemaReference, _Mapping]] = ...) -> None: ...
 
 class ListSchemasResponse(_message.Message):
-    __slots__ = ("subjects", "compatibility", "mode")
+    __slots__ = ("subjects", "compatibility", "mode", "last_schema_id")
     SUBJECTS_FIELD_NUMBER: _ClassVar[int]
     COMPATIBILITY_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
+    LAST_SCHEMA_ID_FIELD_NUMBER: _ClassVar[int]
     subjects: _containers.RepeatedCompositeFieldContainer[SchemaSubject]
     compatibility: str
     mode: str
-    def __init__(self, subjects: _Optional[_Iterable[_Union[SchemaSubject, _Mapping]]] = ..., compatibility: _Optional[str] = ..., mode: _Optional[str] = ...) -> None: ...
+    last_schema_id: int
+    def __init__(self, subjects: _Optional[_Iterable[_Union[SchemaSubject, _Mapping]]] = ..., compatibility: _Optional[str] = ..., mode: _Optional[str] = ..., last_schema_id: _Optional[int] = ...) -> None: ...
 
 class SchemaSubject(_message.Message):
     __slots__ = ("name", "versions", "compatibility", "mode")
