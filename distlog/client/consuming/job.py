@@ -55,7 +55,8 @@ class QueueOptions(TypedDict, total=False):
         retry_jitter: Each such pause is longer by a random share, up to this share; by default
             0.25.
         time_limit_s: A job without an outcome is retried after this time; by default 1800 s.
-            `math.inf` is never.
+            `math.inf` is never.  In an ordered queue, the retry waits up to `lock_s` for a handler
+            of `run` that goes on.
         lock_s: The jobs of a silent worker go to the other workers after this time; by default
             30 s.  A living worker renews its locks.
         prefetch: The number of jobs to fetch ahead.  By default that is as many as the worker
@@ -230,10 +231,22 @@ class Outcome(NamedTuple):
     action: log_pb2.JobAction
     delay_ms: int = 0
     reason: str = ""
+    # In an ordered queue: if another worker has the job by now, accept when its lock ends.
+    outlasts_lock: bool = False
 
 
 ACCEPTED = Outcome(ACCEPT)
+# The accept after a handler of `run` has returned.
+SUCCEEDED = Outcome(ACCEPT, outlasts_lock=True)
 RETURNED = Outcome(RETURN)
+
+
+class HeldRetry(NamedTuple):
+    """A retry that waits for the end of its job's work, so that the job keeps its key."""
+
+    confirmation: Confirmation
+    # The end of that wait, on the session's clock.
+    until_s: float
 
 
 class SeenState(NamedTuple):
@@ -266,14 +279,17 @@ class Job:
         "attempt",
         "confirmation",
         "headers",
+        "held_retry",
         "id",
         "interrupt",
+        "is_in_handler",
         "is_sent_back",
         "is_taken",
         "is_trial",
         "key",
         "loops",
         "offset",
+        "orphans",
         "partition",
         "seen",
         "serial",
@@ -319,9 +335,13 @@ class Job:
         self.serial = 0
         # The place that runs the job's handler, and its whole `run`; empty without a handler.
         self.loops: Sequence[InputLoop] = ()
+        # Whether a handler of `run` has the job, and the calls in threads that it has left behind.
+        self.is_in_handler = False
+        self.orphans: Sequence[Future[Any]] = ()
         # Whether the session has sent the job back, at its time limit or because it waited too
-        # long.
+        # long.  A held retry counts as sent.
         self.is_sent_back = False
+        self.held_retry: HeldRetry | None = None
         # None before the job's first tick.
         self.seen: SeenState | None = None
         # The confirmation of the program's outcome; None while there is no outcome.
@@ -332,7 +352,14 @@ class Job:
     def __getstate__(self) -> tuple[None, dict[str, object]]:
         """Return the slots of a copy, which has the record but not its lock."""
         slots = {name: getattr(self, name) for name in Job.__slots__}
-        unlocked = {"_session": NoSession(), "confirmation": None, "interrupt": None, "loops": ()}
+        unlocked = {
+            "_session": NoSession(),
+            "confirmation": None,
+            "held_retry": None,
+            "interrupt": None,
+            "loops": (),
+            "orphans": (),
+        }
         return None, slots | unlocked
 
     def __repr__(self) -> str:

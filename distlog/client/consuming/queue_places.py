@@ -7,6 +7,9 @@ While one `async` handler blocks the event loop, the time limits of the other jo
 An `async` handler that fails may leave *orphans*: calls of `asyncio.to_thread` that still run.
 Orphans take no place, but a new delivery of their job is parked until they end.
 
+In an ordered queue, a late handler and orphans keep their key for the time of a lock.  They do not
+hang meanwhile, unless the signal can end them.
+
 If the handlers in all places hang, or hanging orphans fill their pool of threads, the worker ends,
 by the mildest means that works:
 
@@ -188,6 +191,7 @@ class Places:
         with self._lock:
             has_orphans = any(each.id == job.id for each in self._orphans)
             if not has_orphans and self._running.setdefault(job.id, job) is job:
+                job.is_in_handler = True
                 if task is not None:
                     self._job_of[task] = job
                     self._session.backlog.authors.handlers[task] = loop
@@ -199,6 +203,9 @@ class Places:
         """Free the place of a job that has its outcome, and settle a parked delivery of it."""
         is_accepted = job.confirmation is not None and job.confirmation.outcome.action == ACCEPT
         orphans = [] if task is None or is_accepted else calls_of(job)
+        if orphans:
+            job.orphans = [call.future for call in orphans]
+        job.is_in_handler = False
         with self._lock:
             del self._running[job.id]
             if task is not None:
@@ -258,10 +265,14 @@ class Places:
                 for job in (*jobs, *self._orphans):
                     ages_s[job] += CHECK_INTERVAL_S
                 hanging = [each for each in jobs if ages_s[each] > limit_s]
+                can_interrupt = self._has_signal and (self._async is None or is_blocked)
+                if not can_interrupt:
+                    hanging = [each for each in hanging if not self._session.keeps_key(each)]
                 if hanging and (len(hanging) >= self._place_count or blocked_s > limit_s):
                     self._give_up(hanging)
                     break
                 hanging = [each for each in self._orphans if ages_s[each] > limit_s]
+                hanging = [each for each in hanging if not self._session.keeps_key(each)]
                 if fill_a_pool(call for each in hanging for call in self._orphans[each]):
                     self._give_up(hanging)
                     break
@@ -374,7 +385,11 @@ def handler_ended(session: QueueSession, job: Job, error: BaseException | None) 
     if job.confirmation is None and session.is_open and not session.awaits_handlers:
         if error is None:
             session.finish(job)
-        elif not job.is_sent_back:
+        elif job.is_sent_back:
+            pass
+        elif session.is_ordered and job.interrupt is not None and calls_of(job):
+            session.retry_after_orphans(job, error)
+        else:
             job.retry(reason=error)
     if isinstance(error, ProducerStopped):
         session.note_refusal(error)
