@@ -113,6 +113,7 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
         examine_shard,
         missing_key,
         unreachable_addresses,
+        with_second_look,
     )
 
     given = await ask_all(first)
@@ -145,7 +146,7 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
         if not isinstance(result, DistlogError) and result.status.cluster_id in ("", cluster_id):
             own[result.status.node_id] = result
             nodes[result.status.node_id] = node
-    survey = Survey(own)
+    survey = await with_second_look(Survey(own), lambda: survey_of(nodes.values()))
     problems |= await unreachable_addresses(survey, TcpNetwork())
     if is_behind_one_address(survey, problems, routing.book.given):
         print_remark(
@@ -165,6 +166,15 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
     groups, queues = await groups_and_queues(leader)
     of_shards = await examine_metadata(leader)
     return [*keyless, *of_shards, *examine(survey, problems, groups.groups, queues.queues)]
+
+
+async def survey_of(nodes: Iterable[RemoteNode]) -> Survey | None:
+    """Return the answers of the nodes; None if none answers."""
+    from distlog.server.common.findings import Survey
+
+    results = await ask_all(nodes)
+    answers = [each for each in results.values() if not isinstance(each, DistlogError)]
+    return Survey({each.status.node_id: each for each in answers}) if answers else None
 
 
 async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:

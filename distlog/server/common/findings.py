@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import re
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, cast
 
 import msgspec
@@ -22,8 +22,11 @@ from distlog.base.display import count_text, duration_text, names_text
 from distlog.base.flags import differing_flags
 from distlog.base.runtime import Network
 from distlog.errors.shortages import DELETE_RECORDS, shortage_of
+from distlog.server.common.failover import Weaknesses
 
 PROBE_TIMEOUT_S = 2.0
+# The pause before a second look.  Nodes dial a restarted peer within a second.
+SECOND_LOOK_S = 2.0
 ISSUER_REMEDY = (
     "Check that the issuer is up, and that the node reaches it. "
     "See `--oidc-keys`, `--oidc-ca` and `--oidc-token-file`."
@@ -95,6 +98,8 @@ class Survey:
     """
 
     answers: Mapping[str, NodeAnswer]
+    # The weaknesses that a second look has confirmed.
+    weaknesses: Weaknesses = field(default_factory=Weaknesses)
 
     @property
     def status(self) -> log_pb2.StatusResponse:
@@ -112,6 +117,15 @@ class Survey:
     def members(self) -> Sequence[log_pb2.MemberStatus]:
         return list(self.status.members)
 
+    @property
+    def followers(self) -> dict[str, log_pb2.MemberStatus]:
+        """The voters other than the leader, by id."""
+        voters = (member for member in self.members if not member.learner)
+        return {voter.node_id: voter for voter in voters if voter.node_id != self.status.leader_id}
+
+    def reported_weaknesses(self) -> Weaknesses:
+        return Weaknesses.of(self.followers, (answer.status for answer in self.answers.values()))
+
     def own_view(self, member: log_pb2.MemberStatus) -> log_pb2.MemberStatus:
         """Return a member as it describes itself, or `member` if it has not answered."""
         answer = self.answers.get(member.node_id)
@@ -126,6 +140,21 @@ class Survey:
                 yield member.node_id, "--advertise", member.client_address
             if answer and answer.status.vitals.kafka_address:
                 yield member.node_id, "--kafka-advertise", answer.status.vitals.kafka_address
+
+
+async def with_second_look(survey: Survey, ask: Callable[[], Awaitable[Survey | None]]) -> Survey:
+    """Return a survey with its lasting weaknesses.  Ask the nodes again only if they report any.
+
+    Each restart and each election shows such weaknesses for a moment.
+    """
+    weaknesses = survey.reported_weaknesses()
+    if not any(_failover(survey, weaknesses)):
+        return survey
+    await asyncio.sleep(SECOND_LOOK_S)
+    second = await ask()
+    if second is None or second.status.term != survey.status.term:
+        return survey
+    return Survey(survey.answers, weaknesses.shared_with(second.reported_weaknesses()))
 
 
 async def unreachable_addresses(survey: Survey, network: Network) -> dict[str, str]:
@@ -172,6 +201,7 @@ def examine(
     found = [
         *_leader(survey),
         *_members(survey),
+        *_failover(survey, survey.weaknesses),
         *_slow_syncs(survey),
         *_stalled_copies(survey),
         *_addresses(survey, unreachable),
@@ -312,6 +342,32 @@ def _members(survey: Survey) -> Iterator[Finding]:
                 problem,
                 "If the lag does not fall, check the node's disk and network.",
             )
+
+
+def _failover(survey: Survey, weaknesses: Weaknesses) -> Iterator[Finding]:
+    """Describe the weaknesses of the connected followers.  `_members` reports the others."""
+    followers = survey.followers
+    if not survey.has_leader or len(followers) < 2:
+        return
+    leader = survey.status.leader_id
+    connected = {name for name, member in followers.items() if member.connected}
+    severity: Literal["error", "warning"] = "warning"
+    effect = ""
+    if weaknesses.prevent_election(followers):
+        severity = "error"
+        effect = f" If {leader} fails, the other voters can elect no leader."
+    links = [sorted(link) for link in weaknesses.missing_links if link <= connected]
+    for one, other in sorted(links):
+        problem = f"{one} and {other} have no connection to each other.{effect}"
+        remedy = (
+            f"Check that they reach each other at {followers[one].peer_address} and "
+            f"{followers[other].peer_address}: see their firewalls, and their logs."
+        )
+        yield Finding("failover", severity, one, problem, remedy)
+    for name in sorted(weaknesses.leaderless & connected):
+        problem = f"{name} is connected, but does not follow the leader {leader}.{effect}"
+        remedy = f"Read its log, and check that the packets of {leader} reach it, also large ones."
+        yield Finding("failover", severity, name, problem, remedy)
 
 
 def _slow_syncs(survey: Survey) -> Iterator[Finding]:
