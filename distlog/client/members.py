@@ -8,11 +8,12 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.routing import ASK_TIMEOUT_S
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
 
-CHANGE_TIMEOUT_S = 5.0
+# Each call makes a new connection, so its time includes the look-up and the handshakes.  A dead
+# node fails sooner, at the channel's timeout for connecting.
+TIMEOUT_S = 15.0
 
 
 async def members_at(
@@ -71,7 +72,7 @@ async def remove_member_at(
         node_id=node_id, cluster_id=cluster_id, directory_id=directory_id
     )
     try:
-        await node.cluster.RemoveMember(request, timeout=CHANGE_TIMEOUT_S)
+        await node.cluster.RemoveMember(request, timeout=TIMEOUT_S)
     except grpc.aio.AioRpcError as error:
         raise write_error(error, address) from None
     finally:
@@ -83,7 +84,7 @@ async def _asked(
 ) -> log_pb2.MembersResponse:
     node = RemoteNode(address, credentials, known_as)
     try:
-        response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S)
+        response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=TIMEOUT_S)
     except grpc.aio.AioRpcError as error:
         raise read_error(error, address) from None
     finally:

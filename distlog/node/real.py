@@ -191,6 +191,7 @@ def _serf_options(config: ServeConfig) -> SerfOptions:
         program=config.serf_program,
         listen=(config.serf_listen.host, config.serf_listen.port),
         encrypt_key=read_gossip_key("--serf-key-file", key_file) if key_file else "",
+        key_file=key_file or "",
         rpc_auth=read_secret("--serf-rpc-auth-file", auth_file) if auth_file else "",
         join=tuple(str(address) for address in config.serf_join or ()),
     )

@@ -42,6 +42,13 @@ def read_gossip_key(flag: str, path: str) -> str:
     return text
 
 
+def reread_gossip_key(flag: str, path: str) -> str:
+    """As `read_gossip_key`, but refuse a pipe: it has given its key once, and would block now."""
+    if not os.path.isfile(path):
+        raise ConfigurationInvalid(flag, f"{path} is missing, or is not a regular file")
+    return read_gossip_key(flag, path)
+
+
 def read_password(flag: str, path: str) -> str:
     """Return the password in a file of one line.  The path `-` reads standard input.
 

@@ -13,6 +13,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from distlog.client.transport.connections import CONNECT_TIMEOUT_S
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.rules import complete_rules
@@ -325,7 +326,8 @@ class Machine:
             def connection_made(self, transport: asyncio.BaseTransport) -> None:
                 probes.append(transport)
 
-        await self.cluster.network.host(self.name).connect(Probe, host, port)
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            await self.cluster.network.host(self.name).connect(Probe, host, port)
         for probe in probes:
             probe.close()
         machine = self.cluster.all_machines()[host]

@@ -40,8 +40,10 @@ class DnsSettings:
     interval_s: float = 10.0
     # Time until the next search after a failed search.
     retry_s: float = 1.0
-    resolve_timeout_s: float = 5.0
-    ask_timeout_s: float = 2.0
+    # A resolver waits 5 s for a name server that is down, once for each search domain.
+    resolve_timeout_s: float = 30.0
+    # Each question needs a new connection, which takes four round trips with TLS.
+    ask_timeout_s: float = 5.0
     # How many addresses to ask.  The node logs that it ignores the other addresses.
     address_count_max: int = 64
     asked_at_once_max: int = 16
@@ -235,6 +237,7 @@ class DnsDiscovery(DiscoveryBase):
             elif now - self._answered_at[node_id] > self._settings.forget_after_s:
                 del self._found[node_id], self._answered_at[node_id]
         self._found.update(alive)
+        self._cluster_ids = {each.description.cluster_id for each in responses} - {""}
         self._answered_at.update(dict.fromkeys(alive, now))
         self._show()
         self._view.show_conflicts(conflicts)

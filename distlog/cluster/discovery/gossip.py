@@ -134,6 +134,7 @@ class GossipDiscovery(DiscoveryBase):
         if self._is_closed:
             return
         response = self._table.receive(payload, self._clock.monotonic())
+        self._view.confirm()
         self._show()
         if response is not None:
             self._send(node_id, response, False)

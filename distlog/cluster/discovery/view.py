@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Protocol
@@ -78,6 +78,8 @@ class DiscoverySnapshot:
     age_s: float
     # Clock.monotonic() of this node, to compare with `since` of a node.
     now: float
+    # See `Discovery.is_complete`.
+    is_complete: bool = False
 
 
 NOTHING_SEEN = DiscoverySnapshot({}, float("inf"), 0.0)
@@ -100,6 +102,15 @@ class Discovery(Protocol):
 
         The age grows while the backend's source is unavailable.
         """
+
+    def is_complete(self) -> bool:
+        """Tell whether the view should show every running node, because its source has answered.
+
+        Never true for --peers, which observes no nodes.
+        """
+
+    def cluster_ids(self) -> Set[str]:
+        """Return the clusters that a new node finds, also those whose nodes have the same ids."""
 
     def conflicts(self) -> Mapping[str, str]:
         """Return the node ids that several running nodes use, each with the problem in words."""
@@ -134,7 +145,8 @@ class NodeTracker:
         self._members: dict[str, DiscoveredNode] = {}
         self._conflicts: dict[str, str] = {}
         self._throttle = Throttle(REPEAT_S)
-        # When the source last answered.
+        # Whether the source has ever answered, and when it did so last.
+        self.is_confirmed = False
         self._confirmed_at = clock.monotonic()
 
     @property
@@ -151,6 +163,7 @@ class NodeTracker:
 
     def confirm(self) -> None:
         """Record that the view is up to date now."""
+        self.is_confirmed = True
         self._confirmed_at = self._clock.monotonic()
 
     def show(self, found: Mapping[str, Sighting]) -> None:
@@ -192,12 +205,19 @@ class DiscoveryBase:
         self._clock = clock
         self._view = NodeTracker(clock, self.changed.notify)
         self._unanswered: Sequence[str] = ()
+        self._cluster_ids: Set[str] = frozenset()
 
     def members(self) -> Mapping[str, DiscoveredNode]:
         return self._view.members
 
     def age_s(self) -> float:
         return self._view.age_s()
+
+    def is_complete(self) -> bool:
+        return self._view.is_confirmed
+
+    def cluster_ids(self) -> Set[str]:
+        return self._cluster_ids
 
     def conflicts(self) -> Mapping[str, str]:
         return self._view.conflicts

@@ -39,7 +39,8 @@ from distlog.storage.data_directory import DataDirectory
 
 logger = logging.getLogger("distlog.membership.joining")
 
-RESPONSE_TIMEOUT_S = 3.0
+# A question includes the look-up of a name, which may be slow.  A dead address fails sooner.
+RESPONSE_TIMEOUT_S = 15.0
 DELAY_MIN_S = 0.25
 DELAY_MAX_S = 5.0
 # After this many failed rounds, the log reports a warning.
@@ -129,6 +130,9 @@ class JoinProcess:
 
     def waiting_for(self) -> list[str]:
         """Return what this node waits for before it has a cluster."""
+        clusters = self._discovery.ambiguous_clusters()
+        if clusters and self._formation.joins and not self._settings.join:
+            return [f"a member in --join, because discovery finds the clusters {clusters}"]
         if self._formation.joins and self._formation.agreement is None:
             places = [address_text(host, port) for host, port in self._settings.join]
             return [", ".join(places) or "a member that discovery finds"]

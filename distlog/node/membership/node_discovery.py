@@ -120,6 +120,7 @@ def _agent(
             join=options.join,
             directory=f"{settings.data_dir}/serf",
             encrypt_key=options.encrypt_key,
+            key_file=options.key_file,
         ),
         programs=interfaces.programs,
         network=interfaces.network,
@@ -258,13 +259,23 @@ class NodeDiscovery:
 
     def view(self) -> DiscoverySnapshot:
         """Return the present view."""
-        if self.backend is None:
+        backend = self.backend
+        if backend is None:
             return NOTHING_SEEN
         now = self._interfaces.clock.monotonic()
-        return DiscoverySnapshot(self.backend.members(), self.backend.age_s(), now)
+        return DiscoverySnapshot(backend.members(), backend.age_s(), now, backend.is_complete())
+
+    def ambiguous_clusters(self) -> str:
+        """Return the ids of the clusters if this node is new and finds several; otherwise ""."""
+        if self.backend is None or self._replica() is not None:
+            return ""
+        cluster_ids = self.backend.cluster_ids()
+        return ", ".join(sorted(cluster_ids)) if len(cluster_ids) > 1 else ""
 
     def places(self) -> Sequence[tuple[str, int]]:
         """Return the client addresses of nodes that may belong to, or form, this node's cluster."""
+        if self.ambiguous_clusters():
+            return self.client_addresses()
         seen = (each for each in self.members().values() if each.status is Liveness.ALIVE)
         found = (host_and_port(each.description.client_address) for each in seen)
         return list(dict.fromkeys((*self._settings.join, *(each for each in found if each))))
@@ -292,11 +303,9 @@ class NodeDiscovery:
             for node_id, each in self.members().items()
             if each.status is Liveness.ALIVE and each.description.cluster_id and node_id != own_id
         ]
-        clusters = sorted({each.cluster_id for each in members})
         problem = "" if members else "none was found yet"
-        if len(clusters) > 1:
-            # Nobody can tell which cluster is the right one.
-            problem = f"they belong to different clusters: {', '.join(clusters)}"
+        if clusters := self.ambiguous_clusters():
+            problem = f"they belong to different clusters: {clusters}; choose one with --join"
             members = []
         if problem != self._problem and not self._settings.join:
             self._problem = problem

@@ -33,7 +33,8 @@ from distlog.cluster.discovery.serf.errors import (
     AgentSilent,
     AgentUnreachable,
 )
-from distlog.errors import DistlogError
+from distlog.errors import ConfigurationInvalid, DistlogError
+from distlog.security.key_files import reread_gossip_key
 
 logger = logging.getLogger("distlog.discovery.serf")
 
@@ -76,10 +77,11 @@ class SerfOptions:
     """The settings of --serf-*.  They include secrets, which `repr` does not show."""
 
     # For an agent that the node starts: the program, the address for other agents, and the gossip
-    # key in base64 ("": none).
+    # key in base64 ("": none) with its file.
     program: str = "serf"
     listen: tuple[str, int] = ("127.0.0.1", GOSSIP_PORT)
     encrypt_key: str = ""
+    key_file: str = ""
     # For an agent that somebody else runs: the key of its RPC ("": none).
     rpc_auth: str = ""
     # HOST:PORT of other agents in the gossip.
@@ -188,6 +190,8 @@ class AgentSettings:
     directory: str
     # 32 bytes in base64; "": the gossip is not encrypted.
     encrypt_key: str = ""
+    # The file from which a restarted agent gets its key; "": the key never changes.
+    key_file: str = ""
 
     def __repr__(self) -> str:
         return f"AgentSettings({self.name} at {self.host}:{self.port})"
@@ -224,6 +228,7 @@ class ManagedAgent:
         self._random_bytes = random_bytes
         self._draw_on_reserve = draw_on_reserve
         self._path = ""
+        self._encrypt_key = settings.encrypt_key
         self._tags: dict[str, str] = {}
         # The last known addresses of other agents.  The agent's own snapshot does not help: under
         # its new name, the agent takes itself for another member, and joins only itself.
@@ -418,8 +423,8 @@ class ManagedAgent:
             "leave_on_terminate": False,
             "skip_leave_on_interrupt": True,
         }
-        if settings.encrypt_key:
-            content["encrypt_key"] = settings.encrypt_key
+        if self._encrypt_key:
+            content["encrypt_key"] = self._encrypt_key
         text = json.dumps(content, indent=2) + "\n"
         try:
             self._programs.write_secret(self._configuration_path, text.encode())
@@ -452,10 +457,24 @@ class ManagedAgent:
                 problem,
             )
             await asyncio.sleep(jittered_s)
+            self._reload_key()
             try:
                 await self._begin()
             except AgentFailed as failure:
                 problem = failure
+
+    def _reload_key(self) -> None:
+        """Read the key file again, because the operator may have rotated the key."""
+        path = self._settings.key_file
+        if not path:
+            return
+        try:
+            self._encrypt_key = reread_gossip_key("--serf-key-file", path)
+        except ConfigurationInvalid as error:
+            logger.warning(
+                "the Serf agent restarts with its last key: correct --serf-key-file problem=%s",
+                error.problem,
+            )
 
     async def _watch(self, running: RunningProgram) -> AgentFailed:
         """Wait until the process has ended, and return the reason."""

@@ -28,7 +28,7 @@ from distlog.base.throttle import Throttle
 from distlog.cluster.discovery.serf.agent import Agent, log_mistake
 from distlog.cluster.discovery.serf.client import SerfClient, SerfStream
 from distlog.cluster.discovery.serf.errors import AgentRefused, AgentSilent
-from distlog.cluster.discovery.serf.sightings import Sightings, sightings_of
+from distlog.cluster.discovery.serf.sightings import Sightings, clusters_of, sightings_of
 from distlog.cluster.discovery.serf.tags import (
     ALL_TAGS,
     NodeState,
@@ -118,6 +118,12 @@ class SerfDiscovery(DiscoveryBase):
         self._found = Sightings()
         # The gossip name of the present agent.
         self._agent_name = ""
+        # Whether the present agent has taken this node's tags.
+        self._has_set_tags = False
+        # The agent as it last described another node, if it ever has.  This node overwrites those
+        # tags, but must not overlook that node's cluster.
+        self._overwritten: tuple[AgentMember, ...] = ()
+        self._sharing_throttle = Throttle(REPEAT_S)
         # Node ids to mark as left as soon as the agent is available.
         self._to_forget: set[str] = set()
         # Monotonic time of the last joins of seeds; None: the present agent has not joined them.
@@ -232,6 +238,7 @@ class SerfDiscovery(DiscoveryBase):
         before = self._found
         self._members = members
         self._found = sightings_of(members, self._own)
+        self._cluster_ids = clusters_of((*members, *self._overwritten), self._own)
         self._agent.keep_peers(self._found.addresses)
         for what, count, count_before in (
             ("not a node", self._found.stranger_count, before.stranger_count),
@@ -268,6 +275,7 @@ class SerfDiscovery(DiscoveryBase):
     async def _follow(self, polling: SerfClient, running: SerfClient) -> None:
         """Poll the members and send requests until a connection fails."""
         self._agent_name = (await polling.stats()).get("agent", {}).get("name", "")
+        self._has_set_tags = False
         self._joined_at = None
         self._reached.clear()
         events = await polling.stream(EVENTS)
@@ -286,6 +294,7 @@ class SerfDiscovery(DiscoveryBase):
             self._check_soon.clear()
             # Only a poll that begins after a join shows the members of that seed.
             unreached = set(self._join) - self._reached
+            had_set_tags = self._has_set_tags
             members = await client.members()
             alive = _alive(members)
             if _alive(self._members) - alive:
@@ -296,12 +305,35 @@ class SerfDiscovery(DiscoveryBase):
             self._unanswered = silent + self._awaited_agents(members)
             self._view.confirm()
             self._use_members(members)
+            self._check_sharing(had_set_tags=had_set_tags)
             self._requests_due.set()
             if self._problem:
                 logger.info("the Serf agent answers again")
                 self._problem = ""
             await asyncio.sleep(self._settings.pause_s)
             await _set_within(self._check_soon, self._settings.interval_s)
+
+    def _check_sharing(self, *, had_set_tags: bool) -> None:
+        """Report another node that uses this node's agent.
+
+        Args:
+            had_set_tags: Whether this node had set its tags before the last poll.  If not, the
+                other tags may be those of a predecessor.
+        """
+        member = self._own_member()
+        if member is None or (node := node_of(member.tags)) is None:
+            return
+        other = node.description
+        if other.directory_id == self._own.description.directory_id:
+            return
+        self._overwritten = (member,)
+        if had_set_tags and self._sharing_throttle.allows(self._clock.monotonic()):
+            logger.error(
+                "two nodes share one Serf agent, and overwrite each other's tags: give each node "
+                "its own agent in --discovery other_node=%s other_address=%s",
+                other.node_id,
+                other.peer_address,
+            )
 
     def _awaited_agents(self, members: Sequence[AgentMember]) -> list[str]:
         """Return the agents that have only just appeared without tags.
@@ -356,6 +388,7 @@ class SerfDiscovery(DiscoveryBase):
         present = {name: value for name, value in member.tags.items() if name in ALL_TAGS}
         if present != wanted:
             await client.set_tags(wanted, sorted(present.keys() - wanted.keys()))
+            self._has_set_tags = True
             self._check_soon.set()
 
     def _own_member(self) -> AgentMember | None:

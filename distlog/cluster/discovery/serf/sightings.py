@@ -79,8 +79,27 @@ def sightings_of(members: Iterable[AgentMember], own: TaggedNode) -> Sightings:
         if conflict:
             found.conflicts[node_id] = conflict
         if not is_own:
-            found.nodes[node_id] = max(all_seen, key=_rank)
+            found.nodes[node_id] = max(all_seen, key=lambda seen: _rank(seen, ours.cluster_id))
     return found
+
+
+def clusters_of(members: Iterable[AgentMember], own: TaggedNode) -> set[str]:
+    """Return the ids of all clusters with nodes of this shard among the members.
+
+    A cluster also counts while its nodes are down, unless other nodes run at their addresses.
+    """
+    nodes = [
+        _sighting(member, node)
+        for member in members
+        if member.status is not AgentStatus.LEFT and (node := node_of(member.tags))
+    ]
+    own_address = own.description.peer_address
+    nodes = [node for node in nodes if node.description.peer_address != own_address]
+    alive = [node.description for node in nodes if node.status is Liveness.ALIVE]
+    failed = [node.description for node in nodes if node.status is Liveness.FAILED]
+    taken = {node.peer_address for node in alive}
+    present = alive + [node for node in failed if node.peer_address not in taken]
+    return {node.cluster_id for node in present if node.shard == own.description.shard} - {""}
 
 
 def _superseded(managed: Sequence[tuple[str, Sighting]]) -> list[str]:
@@ -111,13 +130,15 @@ def _is_managed_agent(member: AgentMember, node: TaggedNode) -> bool:
     return member.name == gossip_name(node.description.node_id, node.run)
 
 
-def _rank(sighting: Sighting) -> tuple[bool, int, str]:
+def _rank(sighting: Sighting, cluster_id: str) -> tuple[bool, bool, int, str]:
     """Return the sort key that selects one sighting per node: alive first, then the latest run.
 
-    The directory id breaks ties.
+    A new node never hides a live member of this cluster, because it may be meant for another
+    cluster.  The directory id breaks ties.
     """
     is_alive = sighting.status is Liveness.ALIVE
-    return is_alive, sighting.run, sighting.description.directory_id
+    is_member = bool(cluster_id) and sighting.description.cluster_id == cluster_id
+    return is_alive, is_alive and is_member, sighting.run, sighting.description.directory_id
 
 
 def _conflict(node_id: str, up: Sequence[NodeDescription]) -> str:

@@ -138,10 +138,21 @@ async def test_silent_name_server_times_out_and_retries(
 ) -> None:
     names.delay_s = 1e6
     await backend.start()
-    await pass_time(30)
+    await pass_time(150)
     assert 4 <= len(names.resolved_at) <= 6
     assert alive(backend) == ["n1"]
-    assert backend.age_s() > 29
+    assert backend.age_s() > 149
+    assert not backend.is_complete()
+
+
+@run_by(with_dns)
+async def test_slow_name_server_only_delays_the_view(names: Names, backend: DnsDiscovery) -> None:
+    names.put("n1", "n2")
+    names.delay_s = 20
+    await backend.start()
+    await pass_time(21)
+    assert alive(backend) == ["n1", "n2"]
+    assert backend.is_complete()
 
 
 @pytest.mark.parametrize("hosts", [[], ["n2", "n3"]])

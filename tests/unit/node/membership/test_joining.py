@@ -11,7 +11,12 @@ from typing import Any
 import pytest
 
 from distlog.errors import Unreachable
-from distlog.node.membership.joining import DELAY_MAX_S, GREETING_DELAY_S, JoinRequester
+from distlog.node.membership.joining import (
+    DELAY_MAX_S,
+    GREETING_DELAY_S,
+    RESPONSE_TIMEOUT_S,
+    JoinRequester,
+)
 from tests.support.replica_nodes import on_virtual_time
 from tests.support.virtual_loop import VirtualLoop
 
@@ -89,7 +94,8 @@ def test_tries_addresses_in_turn_with_backoff(
 
 
 def test_silent_member_does_not_block_join() -> None:
-    peers, asked = joined({"h1": None, "h2": {"n2": "h2:1"}}, "h1", "h2", seconds=5.0)
+    answers = {"h1": None, "h2": {"n2": "h2:1"}}
+    peers, asked = joined(answers, "h1", "h2", seconds=RESPONSE_TIMEOUT_S + 2)
     assert asked[:2] == ["h1", "h2"]
     assert peers.located == {"n2": ("h2", 1)}
 

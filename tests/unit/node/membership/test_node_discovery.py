@@ -31,6 +31,9 @@ class Shown:
     def members(self) -> Mapping[str, DiscoveredNode]:
         return self.nodes
 
+    def cluster_ids(self) -> set[str]:
+        return {node.description.cluster_id for node in self.nodes.values()} - {""}
+
     def show(self, description: NodeDescription, status: Liveness = Liveness.ALIVE) -> None:
         self.nodes[description.node_id] = DiscoveredNode(description, status, run=1, since=0.0)
 
@@ -100,7 +103,8 @@ def test_view_with_two_clusters_chooses_neither(
     told = [each.getMessage() for each in caplog.records]
     assert [each.partition("problem=")[2] for each in told] == [
         "none was found yet",
-        f"they belong to different clusters: {', '.join(sorted(['another', CLUSTER_ID]))}",
+        f"they belong to different clusters: {', '.join(sorted(['another', CLUSTER_ID]))}"
+        "; choose one with --join",
     ]
 
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import errno
 import json
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import pairwise
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -150,14 +153,16 @@ class FakeTransport(asyncio.Transport):
         self._machine.loop.call_soon(self._protocol.connection_lost, None)
 
 
-def with_agent(story: Callable[[FakeMachine, ManagedAgent], Awaitable[None]]) -> None:
+def with_agent(
+    story: Callable[[FakeMachine, ManagedAgent], Awaitable[None]], key_file: str = ""
+) -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
         machine = FakeMachine(loop)
         agent = ManagedAgent(
             AgentSettings("serf", "n1.7", "127.0.0.1", 7946, ["127.0.0.1:7946", "10.0.0.2:7946"],
-                          "data/serf", KEY),
+                          "data/serf", KEY, key_file),
             programs=machine, network=machine, clock=VirtualClock(loop), random=Random(1),
             random_bytes=lambda size: machine.ports.to_bytes(size, "big"),
             draw_on_reserve=machine.draw_on_reserve,
@@ -314,3 +319,30 @@ def test_missing_program_is_reported_with_remedy() -> None:
 def test_settings_repr_hides_keys() -> None:
     settings = AgentSettings("serf", "n1.7", "127.0.0.1", 7946, [], "data/serf", KEY)
     assert KEY not in repr(settings) + str(settings)
+
+
+def test_restart_takes_the_last_readable_key(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = tmp_path / "key"
+    path.touch(0o600)
+    rotated = base64.b64encode(bytes(32)).decode()
+    changes = (
+        lambda: path.write_text(rotated),
+        lambda: path.write_text(rotated[:10]),
+        path.unlink,
+        lambda: os.mkfifo(path, 0o600),
+    )
+
+    async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
+        await agent.start({})
+        for change in changes:
+            change()
+            machine.started[-1][1].kill()
+            await pass_time(5)
+            assert agent.address is not None
+            assert machine.configuration["encrypt_key"] == rotated
+
+    with_agent(story, str(path))
+    assert caplog.text.count("restarts with its last key") == 3
+    assert rotated[:10] not in caplog.text

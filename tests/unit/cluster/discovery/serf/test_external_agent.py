@@ -191,3 +191,23 @@ async def test_misbehaving_agent_only_ages_view() -> None:
         assert list(n1.members()) == ["n1"]
         await n1.close()
     await liar.closed()
+
+
+@needs_serf
+@run_by(run)
+async def test_nodes_that_share_an_agent_are_told(
+    *, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with real_agent(tmp_path, "east") as east:
+        n1 = await started(replace(description_of("n1"), cluster_id="a"), east)
+        await until(n1.is_complete, "the first poll")
+        await n1.close()
+        n2 = await started(replace(description_of("n2"), cluster_id=""), east)
+        await until(lambda: n2.is_complete() and "n1" not in n2.members(), "n2 has the agent")
+        assert "share one" not in caplog.text, "a predecessor shares nothing"
+        assert n2.cluster_ids() == {"a"}
+        n3 = await started(description_of("n3"), east)
+        told = ("other_node=n2", "other_node=n3")
+        await until(lambda: all(text in caplog.text for text in told), "both are told")
+        await n2.close()
+        await n3.close()

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.cluster.discovery.serf.sightings import sightings_of
+from distlog.cluster.discovery.serf.sightings import clusters_of, sightings_of
 from distlog.cluster.discovery.serf.tags import NodeState, TaggedNode, tags_of
 from distlog.cluster.discovery.serf.values import AgentMember, AgentStatus
 from distlog.cluster.discovery.view import Liveness
@@ -138,3 +138,26 @@ def test_failed_names_and_addresses_are_kept() -> None:
     found = sightings_of(members, OWN)
     assert found.failed_names == {"n2": ["n2.1"]}
     assert found.addresses == ["10.0.0.1:7946", "10.0.0.1:7946"]
+
+
+@pytest.mark.parametrize(
+    ("other", "counts"),
+    [
+        (member("n2", 2, place="far", cluster_id="b"), True),
+        (member("n1", 2, place="far", cluster_id="b"), True),
+        (member("n3", 2, AgentStatus.FAILED, cluster_id="b"), True),
+        (member("n3", 2, AgentStatus.LEFT, cluster_id="b"), False),
+        # The machines of a lost cluster run the restored one now.
+        (member("n2", 2, AgentStatus.FAILED, cluster_id="b"), False),
+        (member("n1", 2, cluster_id="b"), False),
+    ],
+)
+def test_second_cluster_counts_until_it_is_gone(other: AgentMember, counts: bool) -> None:
+    members = [member("n2", 5, cluster_id="a"), member("n4", 5, cluster_id=""), other]
+    assert clusters_of(members, OWN) == ({"a", "b"} if counts else {"a"})
+
+
+def test_new_node_does_not_hide_a_live_member() -> None:
+    own = replace(OWN, description=replace(OWN.description, cluster_id="a"))
+    members = [member("n2", 1, cluster_id="a"), member("n2", 2, place="far", cluster_id="")]
+    assert sightings_of(members, own).nodes["n2"].run == 1
