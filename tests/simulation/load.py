@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from distlog.errors import (
+    DistlogError,
     NoLeader,
     NotLeader,
     OutcomeUnknown,
@@ -76,4 +77,36 @@ class Load:
 
     async def stop(self, task: asyncio.Future[None]) -> None:
         self._stopping = True
+        await task
+
+
+class Trickle:
+    """A client that occasionally appends a record at the leader.
+
+    It never retries a record that may have been written.
+    """
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self._cluster = cluster
+        self._is_stopping = False
+        self.acknowledged: list[bytes] = []
+
+    async def run(self) -> None:
+        number = 0
+        while not self._is_stopping:
+            number += 1
+            machine = self._cluster.leader()
+            if machine is not None and machine.log is not None:
+                record = b"r%d" % number
+                try:
+                    async with asyncio.timeout(5.0):
+                        await machine.log.writes.propose_append(DEFAULT, block(record))
+                except (DistlogError, TimeoutError):
+                    pass
+                else:
+                    self.acknowledged.append(record)
+            await asyncio.sleep(0.2)
+
+    async def stop(self, task: asyncio.Future[None]) -> None:
+        self._is_stopping = True
         await task

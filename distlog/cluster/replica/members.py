@@ -63,6 +63,7 @@ from distlog.state.configuration import (
 # It adds a node only if the node itself has asked to join.
 # It promotes a learner only if the learner's acknowledgements show that the learner keeps up.
 # It removes a member only if the member does not answer the leader either.
+# It replaces a voter only if the leader itself has heard nothing from it for `dead_after_s`.
 #
 # A voter that only seems dead stays: a cluster that shrinks with every restart loses its majority
 # at the next restart.  The leader removes such a voter once another voter has replaced it.  It
@@ -105,6 +106,8 @@ class MemberView:
     has_caught_up: bool = False
     # The addresses that the member itself has announced, under its own identity, or None.
     heard_at: Addresses | None = None
+    # For how long this leader has had no connection to the member, within its present term.
+    silent_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,10 +250,9 @@ def _leaving(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[M
 def _failed(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[MemberChange]:
     configuration = cluster_view.configuration
     for node_id in configuration.members:
-        seen = _seen(cluster_view, node_id, Liveness.FAILED)
-        if seen is None or node_id == cluster_view.node_id:
+        failed_s = _failed_s(cluster_view, node_id)
+        if failed_s is None:
             continue
-        failed_s = cluster_view.view.now - seen.since
         why = f"it has been unreachable for {_duration(failed_s)}"
         if node_id in configuration.learners:
             yield MemberChange(Change.KEEP, node_id, why, "it to come back: it has no vote")
@@ -273,17 +275,31 @@ def _failed(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[Me
         yield MemberChange(Change.REMOVE, node_id, why, waits_for)
 
 
+def _failed_s(cluster_view: ClusterView, node_id: str) -> float | None:
+    """Return for how long another member has counted as failed; None if it does not."""
+    if node_id == cluster_view.node_id:
+        return None
+    view = cluster_view.view
+    seen = seen_as(view.members, cluster_view.configuration, node_id)
+    if seen is not None:
+        return view.now - seen.since if seen.status is Liveness.FAILED else None
+    # After a restart of all nodes, discovery knows nothing of a voter that has not returned.
+    is_missing = view.is_complete and node_id in cluster_view.configuration.voters
+    silent_s = cluster_view.member_views[node_id].silent_s
+    return silent_s if is_missing and silent_s > 0 else None
+
+
 def _not_dead_yet(
     cluster_view: ClusterView, policy: ReplacementPolicy, node_id: str, failed_s: float
 ) -> str:
     """Return why a failed voter does not count as dead yet; "" if it does."""
     if waits_for := _old_view(cluster_view, policy):
         return waits_for
-    if cluster_view.member_views[node_id].answers:
+    member_view = cluster_view.member_views[node_id]
+    if member_view.answers:
         return "discovery to update: the node still answers the leader"
-    if failed_s < policy.dead_after_s:
-        return f"it to come back, or {_duration(policy.dead_after_s - failed_s)} more"
-    return ""
+    left_s = policy.dead_after_s - min(failed_s, member_view.silent_s)
+    return f"it to come back, or {_duration(left_s)} more" if left_s > 0 else ""
 
 
 def _voters_needed(cluster_view: ClusterView, node_id: str) -> int:
@@ -336,11 +352,8 @@ def _dead_voters(cluster_view: ClusterView, policy: ReplacementPolicy) -> list[s
     """Return the other voters that have failed for long enough to be replaced, sorted."""
     dead = []
     for node_id in sorted(cluster_view.configuration.voters):
-        seen = _seen(cluster_view, node_id, Liveness.FAILED)
-        if seen is None or node_id == cluster_view.node_id:
-            continue
-        failed_s = cluster_view.view.now - seen.since
-        if not _not_dead_yet(cluster_view, policy, node_id, failed_s):
+        failed_s = _failed_s(cluster_view, node_id)
+        if failed_s is not None and not _not_dead_yet(cluster_view, policy, node_id, failed_s):
             dead.append(node_id)
     return dead
 
@@ -490,6 +503,8 @@ class MembershipChanges:
         self._leading_term = 0
         # When that leadership began.  A new leader needs time to hear from all members.
         self._leads_since = 0.0
+        # Member without a connection -> the first step of this leadership that found it so.
+        self._silent_since: dict[str, float] = {}
         # What the disk lacked for the planned change in the last step, or "".
         self._shortage = ""
         self.context = context
@@ -723,7 +738,7 @@ class MembershipChanges:
         Call it a few times per second.
         """
         view = self.context.view()
-        self._note_failures(view.members)
+        self._note_failures(view)
         if not self._raft.is_leader:
             self.give_up()
             self._pending_joins.clear()
@@ -732,6 +747,7 @@ class MembershipChanges:
         if self._raft.term != self._leading_term:
             self._leading_term = self._raft.term
             self._leads_since = self._raft.now
+            self._silent_since.clear()
         self.plan = plan(self._view(view), self.context.policy)
         former_shortage = self._shortage
         self._shortage = ""
@@ -778,21 +794,31 @@ class MembershipChanges:
         if done is not None:
             done(None, OUTCOME_UNKNOWN)
 
-    def _note_failures(self, view: Mapping[str, DiscoveredNode]) -> None:
+    def peer_disconnected(self, node_id: str) -> None:
+        """Count a member's silence afresh, even if no step has seen its connection."""
+        self._silent_since.pop(node_id, None)
+
+    def _note_failures(self, view: DiscoverySnapshot) -> None:
         """Record the number of voters at each voter's failure.
 
         Followers record it too: a follower may lead by the time the failed voter is replaced.
         """
-        configuration = self._raft.configuration
-        voters = configuration.voters
+        voters = self._raft.configuration.voters
         for node_id in voters:
-            seen = seen_as(view, configuration, node_id)
-            if seen is not None and seen.status is Liveness.FAILED:
+            if self._has_failed(view, node_id):
                 self._voters_at_failure.setdefault(node_id, len(voters))
             else:
                 self._voters_at_failure.pop(node_id, None)
         for node_id in self._voters_at_failure.keys() - voters.keys():
             del self._voters_at_failure[node_id]
+
+    def _has_failed(self, view: DiscoverySnapshot, node_id: str) -> bool:
+        raft = self._raft
+        seen = seen_as(view.members, raft.configuration, node_id)
+        if seen is not None:
+            return seen.status is Liveness.FAILED
+        # A node that has just started misses all voters, and may not know their present number.
+        return raft.has_caught_up and node_id not in raft.replicas.reachable
 
     def _view(self, view: DiscoverySnapshot) -> ClusterView:
         raft = self._raft
@@ -804,6 +830,10 @@ class MembershipChanges:
             # Since the request, the cluster may have reached a level that the node does not
             # support.
             if now - asked_at <= PENDING_JOIN_AGE_MAX_S and join.level >= level
+        }
+        self._silent_since = {
+            node_id: self._silent_since.get(node_id, now)
+            for node_id in raft.replicas.others - raft.replicas.reachable.keys()
         }
         up = self._voters_up()
         caught_up = self._caught_up()
@@ -819,6 +849,7 @@ class MembershipChanges:
                     lag=raft.journal.last_index - raft.matched.get(each, 0),
                     has_caught_up=each in caught_up,
                     heard_at=self.context.heard_at(each),
+                    silent_s=now - self._silent_since.get(each, now),
                 )
                 for each in raft.replicas.others
             },

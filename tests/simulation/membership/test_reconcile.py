@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from distlog.errors import DistlogError, MembershipChangeRefused, NoLeader, OutcomeUnknown
-from tests.simulation.load import Load
+from distlog.errors import MembershipChangeRefused, NoLeader, OutcomeUnknown
+from tests.simulation.load import Load, Trickle
 from tests.simulation.member_changes import voters
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
@@ -323,38 +323,6 @@ async def test_node_that_left_gossip_is_removed_by_others(
     leaving.crash()
     cluster.unused.add(leaving.name)
     await complete(cluster, *sorted({"n1", "n2", "n3"} - {leaving.name}))
-
-
-class Trickle:
-    """A client that occasionally appends a record at the leader.
-
-    It never retries a record that may have been written.
-    """
-
-    def __init__(self, cluster: SimulatedCluster) -> None:
-        self._cluster = cluster
-        self._is_stopping = False
-        self.acknowledged: list[bytes] = []
-
-    async def run(self) -> None:
-        number = 0
-        while not self._is_stopping:
-            number += 1
-            machine = self._cluster.leader()
-            if machine is not None and machine.log is not None:
-                record = b"r%d" % number
-                try:
-                    async with asyncio.timeout(5.0):
-                        await machine.log.writes.propose_append(DEFAULT, block(record))
-                except (DistlogError, TimeoutError):
-                    pass
-                else:
-                    self.acknowledged.append(record)
-            await asyncio.sleep(0.2)
-
-    async def stop(self, task: asyncio.Future[None]) -> None:
-        self._is_stopping = True
-        await task
 
 
 @pytest.mark.seeds(5)

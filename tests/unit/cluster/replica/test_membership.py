@@ -20,6 +20,7 @@ from distlog.cluster.discovery.view import (
     NodeDescription,
 )
 from distlog.cluster.raft.rules import complete_rules
+from distlog.cluster.replica.members import ReplacementPolicy
 from distlog.errors import (
     InvalidRequest,
     MemberNotFound,
@@ -371,7 +372,7 @@ def test_later_leader_remembers_voter_count() -> None:
     cluster.settle("b", "a", "d")
     now = cluster.clock.monotonic()
     gone = DiscoverySnapshot(seen(cluster, "c", Liveness.FAILED, 700), 0.0, now)
-    surround(cluster["b"], view=lambda: gone)
+    surround(cluster["b"], view=lambda: gone, policy=ReplacementPolicy(dead_after_s=0))
     cluster["b"].membership.step()
     cluster.settle("b", "a", "d")
     assert voters_of(cluster, "b") == "abd"

@@ -32,7 +32,7 @@ FAILED = Liveness.FAILED
 LEFT = Liveness.LEFT
 NOW = 10_000.0
 WELL = MemberView(answers=True, lag=0)
-SILENT = MemberView(answers=False, lag=50)
+SILENT = MemberView(answers=False, lag=50, silent_s=1000.0)
 CAUGHT_UP = MemberView(answers=True, lag=0, has_caught_up=True)
 
 
@@ -77,7 +77,9 @@ def cluster_view(configuration: Configuration, silent: str = "", **known: Any) -
         up=configuration.voters.keys() - set(silent),
         member_views={each: SILENT if each in silent else WELL for each in others},
     )
-    view = DiscoverySnapshot(known.pop("view", {}), known.pop("view_age_s", 0.0), NOW)
+    view = DiscoverySnapshot(
+        known.pop("view", {}), known.pop("view_age_s", 0.0), NOW, known.pop("is_complete", False)
+    )
     return replace(made, view=view, **known)
 
 
@@ -313,7 +315,23 @@ def test_member_failed_only_in_discovery_stays() -> None:
     assert "still answers" in intention(made, "d").waits_for
 
 
-def test_member_missing_from_view_stays() -> None:
+@pytest.mark.parametrize("view", [{}, {"d": seen("d", FAILED)}], ids=["missing", "failed"])
+def test_voter_stays_until_the_leader_has_missed_it(view: dict[str, DiscoveredNode]) -> None:
+    made = cluster_view(cluster_of("abcd", target=3), "d", view=view, is_complete=True)
+    assert action(made) == (Change.REMOVE, "d")
+    assert action(replace(made, view=replace(made.view, age_s=31))) is None
+    recent = replace(made, member_views={**made.member_views, "d": replace(SILENT, silent_s=2)})
+    assert action(recent) is None
+    assert intention(recent, "d").waits_for == "it to come back, or 598 s more"
+
+
+def test_silent_voter_stays_while_discovery_sees_it() -> None:
+    view = {"d": seen("d", ALIVE)}
+    made = cluster_view(cluster_of("abcd", target=3), "d", view=view, is_complete=True)
+    assert not plan(made, ReplacementPolicy()).changes
+
+
+def test_member_missing_from_incomplete_view_stays() -> None:
     assert not plan(cluster_view(cluster_of("abcd", target=3), "d"), ReplacementPolicy()).changes
 
 

@@ -217,7 +217,10 @@ class Life:
             up=configuration.voters.keys() & up,
             member_views={
                 each: MemberView(
-                    each in up, 0, each in up and self.now - self.answering_since[each] >= 1
+                    answers=each in up,
+                    lag=0,
+                    has_caught_up=each in up and self.now - self.answering_since[each] >= 1,
+                    silent_s=0 if each in up else self.now - self.machines[each].since,
                 )
                 for each in configuration.members
                 if each != leader
