@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import posix
 import signal
 import socket
 import sys
@@ -531,7 +531,7 @@ class Cluster:
             for name in names:
                 self._kill(name)
                 started[name] = self._supervisor.start(name, self._settings_of(name))
-                descriptors.callback(os.close, started[name])
+                descriptors.callback(posix.close, started[name])
                 self._running.add(name)
             yield started
 

@@ -1,10 +1,15 @@
-"""Controls the supervisor from the test process: sends requests, and waits for the nodes."""
+"""Controls the supervisor from the test process: sends requests, and waits for the nodes.
+
+A test may replace `open`, `os` and `pathlib`, as `mock_open` and pyfakefs do.  So pipes and logs
+are read with `posix`, the module below them.
+"""
 
 from __future__ import annotations
 
 import itertools
 import json
 import os
+import posix
 import selectors
 import signal
 import socket
@@ -102,7 +107,7 @@ class Supervisor:
             if not _becomes_readable(descriptor, deadline):
                 problem = f"it was not ready within {TIMEOUT_S:g} s"
                 raise NodeNotReady(name, problem, self.log_tail(name))
-            if not os.read(descriptor, 1):
+            if not posix.read(descriptor, 1):
                 raise NodeNotReady(name, "it ended", self.log_tail(name))
 
     def log_tail(self, name: str) -> str:
@@ -110,11 +115,14 @@ class Supervisor:
         if self._output.closed:
             return ""
         try:
-            with (self.directory / f"{name}.log").open("rb") as file:
-                start = file.seek(max(0, file.seek(0, os.SEEK_END) - LOG_SIZE_SHOWN))
-                tail = file.read(LOG_SIZE_SHOWN).decode("utf-8", "replace")
+            log = posix.open(self.directory / f"{name}.log", posix.O_RDONLY)
         except FileNotFoundError:
             return ""
+        try:
+            start = max(0, posix.fstat(log).st_size - LOG_SIZE_SHOWN)
+            tail = posix.pread(log, LOG_SIZE_SHOWN, start).decode("utf-8", "replace")
+        finally:
+            posix.close(log)
         # Drop the line that the limit has cut, unless there is no other.
         return (start and tail.partition("\n")[2]) or tail
 
@@ -124,9 +132,10 @@ class Supervisor:
     def ask(self, question: str, *arguments: object) -> Any:
         """Return the answer of a function in questions.py.  Raises NodeNotReady."""
         pipe = self._request_with_pipe({"ask": question, "arguments": arguments})
-        with open(pipe, "rb") as file:
-            is_answered = _becomes_readable(pipe, time.monotonic() + TIMEOUT_S)
-            line = file.readline() if is_answered else b""
+        try:
+            line = _read_line(pipe, time.monotonic() + TIMEOUT_S)
+        finally:
+            posix.close(pipe)
         response = json.loads(line) if line else {"error": f"the request {question} got no answer"}
         if "error" in response:
             raise NodeNotReady("the cluster", "it refused a request of the test", response["error"])
@@ -143,19 +152,20 @@ class Supervisor:
                 self._socket.sendall(line[sent:])
                 return self._answer_to(request_id)
             except OSError as error:
-                said = os.pread(self._output.fileno(), LOG_SIZE_SHOWN, 0).decode("utf-8", "replace")
+                output = posix.pread(self._output.fileno(), LOG_SIZE_SHOWN, 0)
+                said = output.decode("utf-8", "replace")
                 raise NodeNotReady("the process that starts nodes", str(error), said) from None
 
     def _request_with_pipe(self, request: Mapping[str, Any]) -> int:
         """Send a request that starts a fork; return the pipe on which the fork reports."""
-        reading, writing = os.pipe()
+        reading, writing = posix.pipe()
         try:
             self.request(request, [writing])
         except BaseException:
-            os.close(reading)
+            posix.close(reading)
             raise
         finally:
-            os.close(writing)
+            posix.close(writing)
         return reading
 
     def _answer_to(self, request_id: int) -> Any:
@@ -174,6 +184,16 @@ class Supervisor:
         self._socket.close()
         self._process.wait(TIMEOUT_S)
         self._output.close()
+
+
+def _read_line(pipe: int, deadline: float) -> bytes:
+    """Return the only line of a pipe; b"" if the pipe ends or the deadline passes first."""
+    line = b""
+    while _becomes_readable(pipe, deadline) and (part := posix.read(pipe, RESPONSES_SIZE_MAX)):
+        line += part
+        if line.endswith(b"\n"):
+            return line
+    return b""
 
 
 def _becomes_readable(descriptor: int, deadline: float) -> bool:
