@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import concurrent.futures
 import contextvars
+import gc
 import sys
 from collections import Counter
 from collections.abc import Iterable
-from types import FrameType
+from functools import partial
+from types import BuiltinMethodType, FrameType, FunctionType
 from typing import Any, NamedTuple
 
 from distlog.base.garbage import paused_gc
@@ -20,6 +22,8 @@ from distlog.client.consuming.job import Job
 
 # Set in the context of a handler.  The tasks and calls that the handler starts inherit it.
 CURRENT_JOB: contextvars.ContextVar[Job] = contextvars.ContextVar("distlog_job")
+# How many libraries may have wrapped a function on its way into a pool.
+WRAPPER_COUNT_MAX = 4
 
 
 class ThreadCall(NamedTuple):
@@ -71,11 +75,24 @@ def _call_in(frame: FrameType, job: Job) -> ThreadCall | None:
         future = item.future
         # Python 3.14 keeps the function together with its arguments.
         function = item.task[0] if hasattr(item, "task") else item.fn
-        # `to_thread` submits `partial(context.run, ...)`.
-        context = getattr(function, "func", function).__self__
     except (KeyError, AttributeError):
-        # The thread is idle, or its call has no context.
+        # The thread is idle.
         return None
-    if not isinstance(context, contextvars.Context) or context.get(CURRENT_JOB) is not job:
+    if pool is None or future.done() or not _runs_for(job, function, WRAPPER_COUNT_MAX):
         return None
-    return None if pool is None or future.done() else ThreadCall(future, pool)
+    return ThreadCall(future, pool)
+
+
+def _runs_for(job: Job, function: object, wrapper_count_max: int) -> bool:
+    """Tell whether a submitted function runs in the context of a job.
+
+    `to_thread` submits `partial(context.run, ...)`, which Sentry and OpenTelemetry each wrap in a
+    closure.  A closure may also hold lazy objects of the program, which `isinstance` would load.
+    """
+    if type(function) is FunctionType and wrapper_count_max:
+        # Unlike `cell_contents`, this skips empty cells.
+        enclosed = gc.get_referents(*(function.__closure__ or ()))
+        return any(_runs_for(job, value, wrapper_count_max - 1) for value in enclosed)
+    run = function.func if type(function) is partial else function
+    context = run.__self__ if type(run) is BuiltinMethodType else None
+    return type(context) is contextvars.Context and context.get(CURRENT_JOB) is job

@@ -352,6 +352,9 @@ class Connections:
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or task.cancelling():
+                # gRPC has dropped the message by which anyio recognises its own timeout.  anyio
+                # cancels again, with that message, at the next wait.
+                await asyncio.sleep(0)
                 raise
             # gRPC's task for the call was cancelled, not the caller.
             raise cancelled_elsewhere() from None
