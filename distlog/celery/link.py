@@ -34,8 +34,8 @@ from distlog.celery.protocol import (
     frame,
     pop_frame,
 )
+from distlog.client.child_exit import close_with_child
 from distlog.client.loop_thread import is_from_signal_handler
-from distlog.client.sync.child_exit import close_with_child
 
 Result = TypeVar("Result")
 

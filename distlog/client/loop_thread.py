@@ -10,6 +10,8 @@ A second interruption cancels the coroutine again, and hardly waits.
 from __future__ import annotations
 
 import asyncio
+import math
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -22,6 +24,7 @@ from distlog.base.runtime import SystemClock
 from distlog.client.callback_thread import FLUSH_PATIENCE_S, CallbackThread
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import green_threads, patcher_of
+from distlog.client.stored_errors import copy_of
 from distlog.errors import InvalidRequest, OutcomeUnknown
 
 Result = TypeVar("Result")
@@ -48,8 +51,9 @@ class LoopThread:
         # None before the first call.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        # Whether `end` was called.
+        # Whether the end has begun, and the call of its coroutine.
         self.is_ended = False
+        self._last_call: _Call[None] | None = None
         # The process that has the thread.
         self._pid = FORKS.pid()
         # The calls that are running.
@@ -132,42 +136,47 @@ class LoopThread:
         if self._loop is not None and not self.is_inherited:
             call_soon(self._loop, callback)
 
-    def end(self, last: Callable[[], Work[None]]) -> None:
-        """Run a last coroutine, then end the thread.
+    def end(self, last: Callable[[], Work[None]], timeout_s: float = math.inf) -> None:
+        """Like `begin_end`, but wait for the last coroutine, and raise its error."""
+        call = self.begin_end(last)
+        # Python has stopped the thread by the time it frees the modules.
+        if call is None or self._thread is None or self.is_current or sys.is_finalizing():
+            return
+        try:
+            call.wait(timeout_s)
+        except BaseException:
+            self._interrupt(call)
+            raise
+        finally:
+            if self._callbacks is not None:
+                self._callbacks.catch_up(FLUSH_PATIENCE_S)
+            # A greenlet's loop counts as running in the whole real thread.  Until that loop has
+            # stopped, no other loop can start.
+            if green_threads():
+                self._thread.join(CLOSE_TIMEOUT_S)
+        if call.outcome.done() and (error := call.outcome.exception()) is not None:
+            raise copy_of(error)
 
-        Raises the coroutine's error.  A second call does nothing.
+    def begin_end(self, last: Callable[[], Work[None]]) -> _Call[None] | None:
+        """Start a last coroutine, unless there is one already.  The thread ends after it.
+
+        Returns the call of the last coroutine; None if this process has no thread to end.
         """
         if self.is_inherited:
             self.is_ended = True
-            return
+            return None
         with self._lock:
             loop = self._loop
-            thread = self._thread
             was_ended = self.is_ended
             self.is_ended = True
-        if loop is None or thread is None or was_ended:
-            return
-        call = _Call(self._end(last), set())
-        call.outcome.add_done_callback(
-            lambda _: loop.call_soon_threadsafe(loop.call_later, DRAIN_S, loop.stop)
-        )
-        call.schedule(loop)
-        # The garbage collector may call `end` in the loop's own thread, which must not wait for
-        # itself.
-        if threading.current_thread() is not thread:
-            try:
-                call.wait()
-            except BaseException:
-                self._interrupt(call)
-                raise
-            finally:
-                if self._callbacks is not None:
-                    self._callbacks.catch_up(FLUSH_PATIENCE_S)
-                # A greenlet's loop counts as running in the whole real thread.  Until that loop has
-                # stopped, no other loop can start.
-                if green_threads():
-                    thread.join(CLOSE_TIMEOUT_S)
-            call.outcome.result()
+            if loop is not None and not was_ended:
+                call = _Call(self._end(last), set())
+                call.outcome.add_done_callback(
+                    lambda _: loop.call_soon_threadsafe(loop.call_later, DRAIN_S, loop.stop)
+                )
+                call.schedule(loop)
+                self._last_call = call
+            return self._last_call
 
     async def _end(self, last: Callable[[], Work[None]]) -> None:
         try:
@@ -259,10 +268,11 @@ class _Call(Generic[Result]):
         self.task = asyncio.get_running_loop().create_task(self._work)
         self.task.add_done_callback(self._ended)
 
-    def wait(self) -> None:
-        """Block until the coroutine has ended."""
-        while not self.outcome.done():
+    def wait(self, timeout_s: float = math.inf) -> None:
+        """Block until the coroutine has ended, or the time is up."""
+        while not self.outcome.done() and timeout_s > 0:
             self.wait_briefly()
+            timeout_s -= SIGNAL_INTERVAL_S
 
     def wait_briefly(self) -> None:
         self._running.acquire(timeout=SIGNAL_INTERVAL_S)
@@ -285,6 +295,11 @@ class _Call(Generic[Result]):
         else:
             self.outcome.set_result(task.result())
         self._running.release()
+
+
+def is_client_thread() -> bool:
+    """Tell whether the caller runs in any `LoopThread` or `CallbackThread`."""
+    return threading.current_thread().name in ("distlog client", "distlog callbacks")
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

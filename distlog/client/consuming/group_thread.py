@@ -15,8 +15,8 @@ import contextlib
 from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
-from weakref import finalize
 
+from distlog.client.closer import Closer
 from distlog.client.consuming.group_session import GroupSession, run_callback
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.group_values import OnChange, TopicPartition
@@ -45,8 +45,7 @@ class GroupThread:
         # The program's event loop; None before the first call.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = asyncio.Event()
-        # Ends the thread at its first call.  Python also calls it at exit.
-        self._end = finalize(self, self._thread.end, self._close)
+        self._closer = Closer(self, self._thread, self._close)
 
     def add(self, session: GroupSession | QueueSession) -> None:
         self._sessions = [*(each for each in self._sessions if not each.has_left), session]
@@ -83,7 +82,7 @@ class GroupThread:
             if not self._thread.is_ended:
                 await self._thread.run_async(self._close())
         finally:
-            self._end()
+            self._closer.drop()
 
     async def _close(self) -> None:
         self._closed.set()
@@ -96,7 +95,7 @@ class GroupThread:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._closed.wait(), CHECK_INTERVAL_S)
                 return
-        self._end()
+        self._closer.drop()
 
     def _retried(self, error: DistlogError) -> None:
         self.call_in_program(partial(self._on_retry, error))

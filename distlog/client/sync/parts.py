@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from weakref import finalize
+from functools import partial
 
 from distlog.client.callback_thread import CallbackThread
+from distlog.client.child_exit import is_ending_by_error
 from distlog.client.client import Client
+from distlog.client.closer import Closer
 from distlog.client.forks import FORKS
 from distlog.client.loop_thread import LoopThread, Work
-from distlog.client.sync.child_exit import close_with_child, is_ending_by_error
+from distlog.errors import OutcomeUnknown
 
 
 class Parts:
@@ -21,11 +23,19 @@ class Parts:
         client.needs_group_thread = False
         self.callbacks = CallbackThread()
         self.thread = LoopThread(self.callbacks)
+        self.closer = Closer(owner, self.thread, partial(_close_forgotten, client))
 
-        def close() -> Work[None]:
-            return client._abort() if is_ending_by_error() else client.close()
+    async def close_client(self) -> None:
+        """Flush or raise.  If an uncaught exception ends the process, flush only briefly."""
+        backlog = self.client._backlog
+        if is_ending_by_error():
+            serial = backlog.next_serial()
+            await backlog.flush_briefly()
+            if backlog.oldest_serial() < serial:
+                await self.client._abort()
+                raise OutcomeUnknown("an exception ended the program before the acknowledgement")
+        await self.client.close()
 
-        # Closes the client even if the program forgets to: at exit, or when the owner is
-        # garbage-collected.  So `close` must not refer to the owner.
-        self.close = finalize(owner, self.thread.end, close)
-        close_with_child(owner, self.close)
+
+def _close_forgotten(client: Client) -> Work[None]:
+    return client._abort() if is_ending_by_error() else client.close()

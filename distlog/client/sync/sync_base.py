@@ -77,8 +77,7 @@ class SyncBase:
         if is_orderly(kind):
             self.close()
         else:
-            self._own().close.detach()
-            self._thread.end(self._client._abort)
+            self._own().closer.close(self._client._abort)
 
     def close(self) -> None:
         """Wait until all records of open producers are acknowledged, then close every connection.
@@ -86,7 +85,8 @@ class SyncBase:
         Raises:
             DistlogError: Records of a producer have failed, and no call has raised that yet.
         """
-        self._own().close()
+        parts = self._own()
+        parts.closer.close(parts.close_client)
 
     @property
     def record_size_max(self) -> int:

@@ -1,6 +1,7 @@
 """Programs that are forked, frozen or stopped, or that begin while a node is down."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -10,6 +11,7 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
+import distlog
 from distlog import SyncClient
 from distlog.errors import DistlogError
 from tests.compat.programs.surroundings import WAIT_MAX_S, Fault, program
@@ -85,3 +87,39 @@ def reader_prefers_a_node_while_the_given_one_is_down(node, _directory):
                 return f"reads {log.read('teas', 0, prefer=node.address).value}"
             except DistlogError as error:
                 return "the error names prefer" if "prefer=" in str(error) else str(error)
+
+
+@expect("exit code 0")
+def tests_fake_their_files(node, directory):
+    copy = shutil.copy(SCRIPTS / "faked_files.py", directory)
+    with started(node, directory, "-m", "pytest", "-q", copy) as process:
+        return f"exit code {process.wait(WAIT_MAX_S)}"
+
+
+def ending(name, *outcomes):
+    """Return a program of scripts/endings.py.  Its outcome is its output, or else its records."""
+
+    @expect(*outcomes)
+    def run(node, directory):
+        with SyncClient(node.address) as log:
+            log.create_topic(name)
+        script = SCRIPTS / "endings.py"
+        with started(node, directory, script, name, stdout=subprocess.PIPE, text=True) as process:
+            output, _ = process.communicate(timeout=WAIT_MAX_S)
+        if (directory / name).exists():
+            with distlog.open(directory / name) as log:
+                return f"{len(list(log.consume(end='latest')))} records"
+        return output.strip() or f"{count_in(node, name)} records"
+
+    return run
+
+
+# Some releases of Python 3.12 start no thread in an exit hook.
+exit_hook_writes = ending("hook_opens_its_own_client", "2 records", "no thread")
+exit_hook_closes = ending("hook_closes_a_failing_client", "TopicNotFound")
+exit_hook_after_error = ending("hook_closes_a_failing_client_after_an_exception", "TopicNotFound")
+exit_after_collection = ending("collector_finds_a_client_before_the_exit", "1 records")
+exit_of_celery_child = ending("coroutine_drops_a_client_in_a_child_of_celery", "2 records")
+exit_of_child = ending("coroutine_drops_a_client_in_a_child_of_multiprocessing", "1 records")
+exit_under_gevent = ending("gevent_leaves_its_log_open", "1 records")
+exit_under_gevent_after_collection = ending("gevent_forgets_its_log", "1 records")

@@ -1,0 +1,111 @@
+"""Programs that end while a producer holds a record.  The argument names one, and its topic."""
+
+import atexit
+import sys
+
+TOPIC = sys.argv[1]
+# Python runs this hook after all finalizers, because it is older than theirs.
+last_hooks = []
+atexit.register(lambda: [hook() for hook in last_hooks])
+
+
+def holding_client(topic=TOPIC):
+    from distlog import SyncClient
+
+    log = SyncClient()
+    log.producer(topic, linger_s=600).produce(b"last")
+    return log
+
+
+def close_and_tell(log):
+    try:
+        log.close()
+    except Exception as error:
+        print(type(error).__name__)
+
+
+def forget_in_a_cycle(make):
+    import gc
+
+    cycle = [make()]
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
+
+
+def hook_opens_its_own_client():
+    def hook():
+        try:
+            with holding_client():
+                pass
+        except RuntimeError:
+            print("no thread")
+
+    holding_client().close()
+    last_hooks.append(hook)
+
+
+def hook_closes_a_failing_client():
+    log = holding_client("missing")
+    last_hooks.append(lambda: close_and_tell(log))
+
+
+def hook_closes_a_failing_client_after_an_exception():
+    atexit.register(close_and_tell, holding_client("missing"))
+    raise LookupError
+
+
+def collector_finds_a_client_before_the_exit():
+    forget_in_a_cycle(holding_client)
+
+
+def task(is_in_cycle):
+    import asyncio
+
+    async def forget():
+        if is_in_cycle:
+            forget_in_a_cycle(holding_client)
+        else:
+            holding_client()
+
+    asyncio.run(forget())
+
+
+def coroutine_drops_a_client_in_a_child_of_celery():
+    import billiard.pool
+
+    pool = billiard.pool.Pool(2, maxtasksperchild=1)
+    for is_in_cycle in True, False:
+        pool.apply(task, [is_in_cycle])
+    pool.close()
+    pool.join()
+
+
+def coroutine_drops_a_client_in_a_child_of_multiprocessing():
+    import multiprocessing
+
+    child = multiprocessing.get_context("fork").Process(target=task, args=[True])
+    child.start()
+    child.join()
+
+
+def holding_log_under_gevent():
+    from gevent import monkey
+
+    monkey.patch_all()
+    import distlog
+
+    log = distlog.open(TOPIC)
+    log.producer(linger_s=600).produce(b"last")
+    return log
+
+
+def gevent_leaves_its_log_open():
+    return holding_log_under_gevent()
+
+
+def gevent_forgets_its_log():
+    forget_in_a_cycle(holding_log_under_gevent)
+
+
+kept_until_the_exit = globals()[TOPIC]()
