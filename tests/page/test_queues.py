@@ -72,6 +72,7 @@ def test_operator_cancels_a_blocking_job(make_cluster):
             assert (job.value, job.attempt) == (b"first", 2)
             await job.retry(600, "it is junk")
             await shows(page, "it is junk")
+            await expect(rows.first.get_by_role("button", name="Cancel")).to_be_in_viewport(ratio=1)
 
             await press(rows.first, "Cancel")
             await expect(dialog).to_contain_text("Its key goes on with 2 blocked jobs")

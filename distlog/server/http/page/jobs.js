@@ -87,9 +87,8 @@ function jobColumns({ jobs, time_ms }) {
     due_ms > time_ms ? h("span", { title: time(due_ms) }, `in ${duration(due_ms - time_ms)}`) : "now";
   const task = (/** @type {Job} */ job) => [job.task_name, h("br"), h("code", {}, job.task_id)];
   return {
-    Job: (job) => recordLink(job.topic, job.partition, job.offset),
+    [jobs.some((job) => job.key && !job.task_id) ? "Job and key" : "Job"]: (job) => [recordLink(job.topic, job.partition, job.offset), keyText(job)],
     ...(jobs.some((job) => job.task_name) && { Task: task }),
-    ...(jobs.some((job) => !job.task_name && (job.key || !job.is_key_known)) && { Key: keyText }),
     State: (job) => badge(job.state, TONES[job.state]),
     "#Attempts": (job) => count(job.attempt_count),
     ...(jobs.some((job) => job.blocked_count) && { "#Blocks": (job) => count(job.blocked_count) }),
@@ -99,8 +98,10 @@ function jobColumns({ jobs, time_ms }) {
 }
 
 /** @param {Job} job */
-function keyText({ key, is_key_known }) {
-  if (!key) return muted(is_key_known ? "–" : "unknown");
+function keyText({ key, is_key_known, task_id }) {
+  // The key of a Celery task is its id, which has a column already.
+  if (task_id) return null;
+  if (!key) return !is_key_known && h("div", {}, muted("unknown key"));
   const text = key.text ?? hex(bytesOf(key));
   return h("code", { class: "job-key", title: harmless(text) }, text);
 }

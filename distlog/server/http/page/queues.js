@@ -43,7 +43,7 @@ const ORDERED_COUNTS = { ...COUNTS, "#Blocked": (of) => count(of.blocked_count) 
 const modes = (queue) => [queue.is_ordered && [" ", badge("ordered")], queue.is_paused && [" ", badge("paused", "warning")]];
 
 /** @param {string} topic */
-const topicLink = (topic) => h("a", { href: url("/topics/{topic}", { topic }) }, topic);
+const topicLink = (topic, text = topic) => h("a", { href: url("/topics/{topic}", { topic }), title: topic }, text);
 
 /** @param {import("./parts.js").Place} place */
 export function queuesView({ root, signal }) {
@@ -134,7 +134,7 @@ function totals(queue) {
   const deadLetters = queue.configs[DEAD_LETTER_TOPIC];
   return stats({
     ...Object.fromEntries(Object.entries(countsOf(queue)).map(([title, cell]) => [title.slice(1), cell(queue)])),
-    "Dead-letter topic": deadLetters ? topicLink(deadLetters) : "none",
+    "Dead letters": deadLetters ? topicLink(deadLetters, count(queue.dead_count)) : "discarded",
   });
 }
 
