@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping
 
-from distlog.errors import InvalidRequest, UpgradeNeeded
+from distlog.errors import InvalidRequest, UpgradeNeeded, causes
 
 PAUSED = "distlog.pause.enable"
 # The feature's name in UpgradeNeeded.
@@ -27,7 +27,7 @@ def pause_configs(*, is_paused: bool) -> Iterator[dict[str, str]]:
     try:
         yield {PAUSED: "true" if is_paused else ""}
     except InvalidRequest as error:
-        if error.field != PAUSED:
+        if error.cause != causes.SETTING_UNKNOWN:
             raise
         if is_paused:
             raise UpgradeNeeded(PAUSE_FEATURE, "the leader (an older version)") from None

@@ -18,7 +18,7 @@ CLIENT_KNOWS_NO_SHARDS = "client_knows_no_shards"
 DEAD_LETTER_TOPIC_UNSUITABLE = "dead_letter_topic_unsuitable"
 # The leader does not accept a record's time.  A leader with another clock might accept it.
 RECORD_TIME_REFUSED = "record_time_refused"
-# The node does not know the setting of a topic that `field` names.
+# The node does not know the setting of a topic or a queue that `field` names.
 SETTING_UNKNOWN = "setting_unknown"
 # The leader does not know a call that another node's HTTP API has passed on.
 METHOD_UNKNOWN = "method_unknown"

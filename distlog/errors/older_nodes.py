@@ -29,6 +29,8 @@ INVALID_REQUESTS = {
     "dead letters: ": DEAD_LETTER_TOPIC_UNSUITABLE,
     "timestamp_ms: ": RECORD_TIME_REFUSED,
     r"\S+: is not a setting of a topic": SETTING_UNKNOWN,
+    # Nodes up to 0.8.0 give this error no cause.
+    r"\S+: is no setting of a queue": SETTING_UNKNOWN,
     r"method: \S+ does not know ": METHOD_UNKNOWN,
 }
 # The texts with which older versions refuse what they cannot store: a Kafka batch (0.1), a Kafka

@@ -101,6 +101,7 @@ def _key_text(job: UnfinishedJob) -> str:
         return "(unknown)"
     text = printable((job.key or b"").decode(errors="backslashreplace"))
     if text == job.task_id:
+        # The key of a Celery task is its id, which has a column already.
         return ""
     return text if len(text) <= KEY_LENGTH_MAX else f"{text[:KEY_LENGTH_MAX]}..."
 

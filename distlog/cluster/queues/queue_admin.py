@@ -29,7 +29,7 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
-from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader, QueueNotFound
+from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader, QueueNotFound, causes
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ConfigureQueue, DeleteQueue, StartOnShards, StartQueue
 from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS, Gap, gap_of, refuse_gap
@@ -166,7 +166,9 @@ class QueueAdmin:
         """Raise InvalidRequest unless a queue may have these settings.  Works on any node."""
         for each in configs.keys() - CONFIGS.keys():
             raise InvalidRequest(
-                each[:100], f"is no setting of a queue: use one of {', '.join(CONFIGS)}"
+                each[:100],
+                f"is no setting of a queue: use one of {', '.join(CONFIGS)}",
+                cause=causes.SETTING_UNKNOWN,
             )
         settings = parse_settings({each: text for each, text in configs.items() if text})
         if (topic := self._attachment.state.topic_by_name(settings.dead_letter_topic)) is not None:

@@ -391,7 +391,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Queues.ChangeJobs": lambda draw: (
         _queue(draw)
         | {
-            "change": draw.choice(*range(5)),
+            "change": draw.choice(1, 2, 3, 0, 4),
             "jobs": draw.each(
                 lambda number: {
                     "topic": draw.topic(0),

@@ -9,7 +9,7 @@ from msgspec import UNSET, Struct
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.queue_pause import pause_configs
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, UpgradeNeeded, causes
 from distlog.records.kafka import KafkaRecord
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
@@ -110,7 +110,12 @@ class QueueRoutes:
                 key=None if job.key is None else _key_bytes(job.key),
                 attempt_count=job.attempt_count,
             )
-        response = await self._gateway.call(call.caller, request)
+        try:
+            response = await self._gateway.call(call.caller, request)
+        except InvalidRequest as error:
+            if error.cause == causes.METHOD_UNKNOWN:
+                raise UpgradeNeeded("Actions on jobs", "the leader (an older version)") from None
+            raise
         return schemas.ChangedJobs([_shown(schemas.ChangedJob, each) for each in response.jobs])
 
     async def pause_queue(self, call: Call, group: str) -> None:
