@@ -280,7 +280,7 @@ class ReplicatedLog:
         """Return the connected members whose disks are full, as the leader knows them."""
         replica = self._attachment.replica
         own = [self._attachment.node_id] if replica.space.is_full else []
-        return sorted(replica.raft.followers.lacking_space) + own
+        return sorted(replica.raft.followers.lacking_space()) + own
 
     # --- Lifecycle -----------------------------------------------------------------------------
 

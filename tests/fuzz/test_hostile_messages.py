@@ -224,14 +224,14 @@ async def test_replies_for_missing_entries_change_nothing(victim: Victim) -> Non
     term = victim.term
     await victim.settle()
     before = victim.state()
-    matched = dict(victim.replica.raft.matched)
+    matched = victim.replica.raft.followers.get(HOSTILE).match_index
     for next_index in (0, victim.last_index + 2, LARGEST):
         for success, reset in ((True, False), (False, True), (True, True)):
             reply = AppendReply(term, LARGEST, next_index, success, reset, is_refusing=True)
             wire.feed(encoded(reply))
     await victim.settle()
     assert victim.state() == before
-    assert {**matched, **victim.replica.raft.matched} == matched
+    assert victim.replica.raft.followers.get(HOSTILE).match_index in (None, matched)
 
 
 @run_by(besieged, leads=True)
@@ -246,10 +246,10 @@ async def test_request_for_compacted_affects_only_sender(victim: Victim) -> None
         await victim.settle()
         await victim.loop.pass_time(0.06)
     assert victim.node.replicated_log.is_leader
-    assert victim.replica.raft.stranded == {HOSTILE}
+    assert victim.replica.raft.followers.needing_snapshot() == {HOSTILE}
     wire.lose()
     await victim.settle()
-    assert victim.replica.raft.stranded == set()
+    assert victim.replica.raft.followers.needing_snapshot() == set()
 
 
 # --- Floods

@@ -55,8 +55,9 @@ class NoVoteFilter:
 class NoAcknowledgementFilter:
     def __init__(self, _transmit: Any) -> None: ...
 
-    def admit(self, _voter: str, reply: AppendReply, **_: Any) -> AppendReply:
-        return reply
+    def admit(self, voter: str, reply: AppendReply, *, voters: Any, **_: Any) -> AppendReply | None:
+        # The leader has a `Progress` only for members.
+        return reply if voter in voters else None
 
     def drop(self, _voter: str) -> None: ...
 

@@ -1,13 +1,29 @@
-"""The leader's view of its followers (`Followers`), and any node's view of its peers (`Replicas`).
+"""The leader's view of each follower (`Progress`), and any node's view of its peers (`Replicas`).
 
-A follower's progress belongs to one term, and comes from that term's acknowledgements.  A change
-of leader clears the progress.  An acknowledgement counts only while its connection lasts: with
-durability OS, a follower can lose acknowledged entries in a power cut.
+A follower is in one of three states.  Their names are etcd's, but their transitions are not: after
+a rejection the leader rewinds, and goes on replicating.
+
+                 its next entry                 a heartbeat
+                 is compacted                   was sent
+    REPLICATE -------------------> PROBE ---------------------> SNAPSHOT
+        ^                            |                             |
+        +----------------------------+-----------------------------+
+           a reply names an entry of the journal, or the connection ends
+
+The leader's knowledge has three lifetimes:
+
+    drop     the connection ends.  An acknowledgement counts only until then: with durability OS, a
+             follower can lose acknowledged entries in a power cut
+    forget   the follower is no longer a member
+    clear    the leadership or the term changes
+
+pysyncobj keeps match indexes of its own, and commits by them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
+from enum import Enum, auto
 
 from distlog.cluster.raft.messages import QUICK_DISKS, Allowance, AppendReply, DiskTimes
 from distlog.cluster.raft.pysyncobj_adapter import Library
@@ -15,160 +31,182 @@ from distlog.cluster.raft.rules import Rules
 from distlog.state.configuration import Configuration
 
 
+class ProgressState(Enum):
+    """What the leader sends to a follower."""
+
+    # Entries, while the follower has room for them.
+    REPLICATE = auto()
+    # One heartbeat.  The follower seems to need compacted entries, but that view may be stale.
+    PROBE = auto()
+    # Heartbeats, each with the request to fetch a snapshot.
+    SNAPSHOT = auto()
+
+
+class Progress:
+    """All that a leader knows of one follower, in one term."""
+
+    def __init__(self, next_index: int) -> None:
+        # The next entry to send.
+        self.next_index = next_index
+        # The last known `match_index`, kept after a disconnect.
+        # It only says where to resume, and never counts towards a commit.
+        self.last_match_index: int | None = None
+        # When the follower last replied; None if it never has.
+        self.replied_at: float | None = None
+        self.drop()
+
+    def drop(self) -> None:
+        """Reset the fields that are valid only while the follower's connection lasts."""
+        self.state = ProgressState.REPLICATE
+        # The highest raft index that the follower has acknowledged; None if that is unknown.
+        self.match_index: int | None = None
+        self.sent_commit_index = 0
+        # Whether the follower has asked for compacted entries since its last acknowledgement.
+        self._has_asked_for_compacted = False
+
+        # The other fields are the follower's own reports.
+        self.has_readers = False
+        # The follower's disk is full, so the leader sends it no entries.
+        self.is_full = False
+        # The follower has enough space to accept writes as a leader.  False until it replies.
+        self.has_space = False
+        # Why the follower has too little space; empty unless it has said so.
+        self.space_cause = ""
+        self.allowance = Allowance.AVAILABLE
+        self.free_size: int | None = None
+        self._disk_times = QUICK_DISKS
+        self._disks_reported_at = float("-inf")
+
+    @property
+    def needs_snapshot(self) -> bool:
+        """Tell whether the follower seems to need entries that the journal has compacted."""
+        return self.state is not ProgressState.REPLICATE
+
+    @property
+    def is_paused(self) -> bool:
+        """Tell whether the leader must send no entries to the follower."""
+        return self.is_full or self.needs_snapshot
+
+    def disk_times(self, span_s: float) -> DiskTimes:
+        """Return the times of the follower's disks.
+
+        A follower repeats its report while a disk is slow.  So the report is over if the follower
+        has replied for `span_s` without repeating it.
+        """
+        if self.replied_at is None or self.replied_at - self._disks_reported_at > span_s:
+            return QUICK_DISKS
+        return self._disk_times
+
+    def replied(self, now: float, reply: AppendReply) -> None:
+        """Record the time of a reply, and the disks and the readers that it reports."""
+        self.replied_at = now
+        self.has_readers = reply.has_readers
+        self.is_full = reply.is_refusing
+        self.has_space = not reply.lacks_space
+        self.free_size = reply.free_size
+        if reply.lacks_space:
+            self.space_cause = reply.space_cause or "bytes"
+            self.allowance = reply.allowance
+        else:
+            self.space_cause = ""
+        if reply.disk_times is not None:
+            self._disk_times = reply.disk_times
+            self._disks_reported_at = now
+
+    def acknowledged(self, raft_index: int) -> None:
+        """Record an acknowledgement.  This never lowers the match index."""
+        self._has_asked_for_compacted = False
+        if raft_index > (self.match_index or 0):
+            self.match_index = raft_index
+            self.last_match_index = raft_index
+        if self.next_index <= raft_index:
+            self.next_index = raft_index + 1
+
+    def rejected(self, reply: AppendReply, first_index: int) -> None:
+        """Rewind the next index to the hint of a rejection.
+
+        Args:
+            first_index: The first entry in the leader's journal.
+        """
+        next_index = reply.next_index
+        if next_index <= first_index and not reply.success and not self._has_asked_for_compacted:
+            # The hint may go too far back, so try once from the start of the journal.
+            self._has_asked_for_compacted = True
+            next_index = first_index + 1
+        # A stale rejection must not rewind past entries that the follower has acknowledged since.
+        self.next_index = max(next_index, (self.match_index or 0) + 1)
+
+
 class Followers:
-    """The other members, as one leader sees them."""
+    """The progress of the other members, as one leader sees them."""
 
     def __init__(self) -> None:
-        # The next entry to send to each follower.
-        # A follower without a key has been sent nothing in this term.
-        self.next_index: dict[str, int] = {}
-        # The highest raft index that each follower has acknowledged on its current connection.
-        self.matched: dict[str, int] = {}
-        # The last value of `matched`, kept after a disconnect.
-        # It only says where to resume, and never counts towards a commit.
-        self.last_matched: dict[str, int] = {}
-        # When each follower last replied.
-        self._heard: dict[str, float] = {}
-        # The commit index last sent to each connected follower.
-        self.told: dict[str, int] = {}
-        # Followers that last reported waiting readers.
-        self.with_readers: set[str] = set()
+        # Invariant: it has every reachable member.
+        self.progress: dict[str, Progress] = {}
         # When any follower last reported waiting readers.
         self.readers_heard_at = float("-inf")
-        # Followers that last reported a full disk.  The leader sends them no entries.
-        self.full: set[str] = set()
-        # Followers that last reported enough space to accept writes as a leader.
-        self.with_space: set[str] = set()
-        # The followers that reported too little space, each with the cause.
-        self.lacking_space: dict[str, str] = {}
-        # The allowance of each follower that lacks space.
-        self.allowances: dict[str, Allowance] = {}
-        # The free bytes that each follower last reported.
-        self.free_sizes: dict[str, int | None] = {}
-        # The time and the content of each follower's last report of slow disks.
-        self._disk_reports: dict[str, tuple[float, DiskTimes]] = {}
-        # Followers whose last rejection asked for entries that the journal has compacted.
-        self._far_behind: set[str] = set()
-        # Followers that seem to need compacted entries, and so must fetch a snapshot.
-        self.stranded: set[str] = set()
-        # The stranded followers that have been sent a heartbeat.  The leader probes with that
-        # heartbeat before it demands a snapshot, because its view may be stale.
-        self.probed: set[str] = set()
 
-    def heard(self, follower: str, now: float, reply: AppendReply) -> None:
-        """Record the time of a follower's reply, and the disks and the readers that it reports."""
-        self._heard[follower] = now
-        if reply.disk_times is not None:
-            self._disk_reports[follower] = (now, reply.disk_times)
-        if reply.has_readers:
-            self.with_readers.add(follower)
-            self.readers_heard_at = now
-        elif self.with_readers:
-            self.with_readers.discard(follower)
-        self.free_sizes[follower] = reply.free_size
-        if reply.lacks_space:
-            self.allowances[follower] = reply.allowance
-            self.lacking_space[follower] = reply.space_cause or "bytes"
-            self.with_space.discard(follower)
-        elif follower not in self.with_space:
-            self.with_space.add(follower)
-            self.lacking_space.pop(follower, None)
-        if reply.is_refusing:
-            self.full.add(follower)
-        elif self.full:
-            self.full.discard(follower)
+    def get(self, follower: str) -> Progress:
+        """Return a follower's progress for reading; a blank one if nothing is known of it."""
+        return self.progress.get(follower) or Progress(next_index=0)
 
     def heard_since(self, followers: Collection[str], since: float) -> set[str]:
         """Return the `followers` that have replied at or after the time `since`."""
-        return {each for each in followers if each in self._heard and self._heard[each] >= since}
+        return {name for name, time in self._reply_times(followers) if time >= since}
 
     def silent_since(self, followers: Collection[str], since: float) -> set[str]:
         """Return the `followers` whose last reply came before the time `since`.
 
         A follower that has never replied does not count as silent.
         """
-        return {each for each in followers if self._heard.get(each, since) < since}
+        return {name for name, time in self._reply_times(followers) if time < since}
 
-    def disk_times(self, follower: str, span_s: float) -> DiskTimes:
-        """Return the times of a follower's disks.
+    def _reply_times(self, followers: Collection[str]) -> list[tuple[str, float]]:
+        return [
+            (name, progress.replied_at)
+            for name, progress in self.progress.items()
+            if name in followers and progress.replied_at is not None
+        ]
 
-        A follower repeats its report while a disk is slow.  So the report is over if the follower
-        has replied for `span_s` without repeating it.
-        """
-        if follower not in self._disk_reports:
-            return QUICK_DISKS
-        reported_at, times = self._disk_reports[follower]
-        return times if self._heard[follower] - reported_at <= span_s else QUICK_DISKS
+    def lacking_space(self) -> dict[str, str]:
+        """Return the followers that have reported too little space, each with the cause."""
+        return {
+            name: progress.space_cause
+            for name, progress in self.progress.items()
+            if progress.space_cause
+        }
 
-    def untold(self, connected: Iterable[str], commit_index: int) -> list[str]:
-        """Return the `connected` followers that were not sent `commit_index` yet, sorted."""
-        return sorted(each for each in connected if self.told.get(each, 0) < commit_index)
+    def with_space(self) -> set[str]:
+        """Return the followers that have reported enough space to lead."""
+        return {name for name, progress in self.progress.items() if progress.has_space}
 
-    def matched_at(self, follower: str, raft_index: int) -> None:
-        """Record a follower's acknowledgement.  This never lowers its match index."""
-        self._far_behind.discard(follower)
-        if raft_index > self.matched.get(follower, 0):
-            self.matched[follower] = raft_index
-            self.last_matched[follower] = raft_index
-        if self.next_index.get(follower, 0) <= raft_index:
-            self.next_index[follower] = raft_index + 1
+    def needing_snapshot(self) -> set[str]:
+        """Return the followers that seem to need compacted entries."""
+        return {name for name, progress in self.progress.items() if progress.needs_snapshot}
 
-    def rewound(self, follower: str, reply: AppendReply, first_index: int) -> None:
-        """Rewind the next index to the hint of a follower that has rejected entries.
-
-        Args:
-            first_index: The first entry in the leader's journal.
-        """
-        next_index = reply.next_index
-        if next_index <= first_index and not reply.success and follower not in self._far_behind:
-            # The hint may go too far back, so try once from the start of the journal.
-            self._far_behind.add(follower)
-            next_index = first_index + 1
-        # A stale rejection must not rewind past entries that the follower has acknowledged since.
-        self.next_index[follower] = max(next_index, self.matched.get(follower, 0) + 1)
-
-    def clear_stranded(self, follower: str) -> None:
-        """Forget that a follower has seemed to need a snapshot."""
-        self.stranded.discard(follower)
-        self.probed.discard(follower)
-
-    def came_back(self, follower: str, next_index: int) -> None:
-        """Resume after the last entry that a reconnected follower acknowledged.
+    def resume(self, follower: str, next_index: int) -> None:
+        """Continue after the last entry that a reachable follower has acknowledged.
 
         Args:
             next_index: Where to start with a follower that is new in this term.
         """
-        if follower in self.last_matched:
-            self.next_index[follower] = self.last_matched[follower] + 1
-        else:
-            self.next_index.setdefault(follower, next_index)
+        progress = self.progress.setdefault(follower, Progress(next_index))
+        if progress.last_match_index is not None:
+            progress.next_index = progress.last_match_index + 1
 
     def drop(self, follower: str) -> None:
         """Forget the state that is valid only while the follower's connection lasts."""
-        self._far_behind.discard(follower)
-        self.full.discard(follower)
-        self.with_space.discard(follower)
-        self.lacking_space.pop(follower, None)
-        self.allowances.pop(follower, None)
-        self.free_sizes.pop(follower, None)
-        self.clear_stranded(follower)
-        self.told.pop(follower, None)
-        self.with_readers.discard(follower)
-        self._disk_reports.pop(follower, None)
-        # The follower may restart and come back without the entries that it had written but not
-        # synced.
-        self.matched.pop(follower, None)
+        if follower in self.progress:
+            self.progress[follower].drop()
 
     def forget(self, follower: str) -> None:
         """Forget all state of a node that is no longer a member."""
-        self.drop(follower)
-        self.next_index.pop(follower, None)
-        self.last_matched.pop(follower, None)
-        self._heard.pop(follower, None)
+        self.progress.pop(follower, None)
 
     def clear(self) -> None:
         """Forget everything: the leadership or the term changed."""
-        Followers.__init__(self)
+        self.progress.clear()
+        self.readers_heard_at = float("-inf")
 
 
 # --- The other nodes ------------------------------------------------------------------------------

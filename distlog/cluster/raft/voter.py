@@ -11,7 +11,7 @@ Each message waits for the journal operations that it depends on (`PersistenceGa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any
@@ -38,7 +38,7 @@ from distlog.cluster.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from distlog.cluster.raft.progress import Followers, Replicas
+from distlog.cluster.raft.progress import Followers, ProgressState, Replicas
 from distlog.cluster.raft.pysyncobj_adapter import (
     NOT_LEADER,
     Done,
@@ -223,10 +223,10 @@ class Raft:
 
         Another leader is then unlikely.  This is only a hint: correctness must not depend on it.
         """
-        recent = 1 + len(self.heard_lately(self.voters))
+        recent = 1 + len(self.recently_active(self.voters))
         return self.is_leader and recent >= self.majority_size
 
-    def heard_lately(self, followers: Collection[str]) -> set[str]:
+    def recently_active(self, followers: Collection[str]) -> set[str]:
         """Return the `followers` that have replied to this leader within three heartbeats."""
         # Compare only times from the library's clock, which falls behind the node's clock whenever
         # the process stalls.
@@ -235,11 +235,11 @@ class Raft:
 
     def disk_times_of(self, follower: str) -> DiskTimes:
         """Return how slow the disks of a follower are, as this leader knows it."""
-        return self.followers.disk_times(follower, 3 * self._settings.heartbeat_interval_s)
+        return self.followers.get(follower).disk_times(3 * self._settings.heartbeat_interval_s)
 
     @property
     def is_led(self) -> bool:
-        """Tell whether this node is a ready leader, or is connected to a leader heard lately."""
+        """Tell whether this node is a ready leader, or is connected to an active leader."""
         if self.is_leader:
             return self.is_ready_leader
         return self.leader in self.replicas.connected and self._elections.has_leader
@@ -261,16 +261,6 @@ class Raft:
     def role(self) -> str:
         """One of "leader", "candidate", "follower"."""
         return self._library.role
-
-    @property
-    def matched(self) -> Mapping[str, int]:
-        """Return the highest raft index that each follower has acknowledged in this term."""
-        return self.followers.matched
-
-    @property
-    def stranded(self) -> frozenset[str]:
-        """Return the connected followers that need compacted entries, and must fetch a snapshot."""
-        return frozenset(self.followers.stranded)
 
     @property
     def connected(self) -> frozenset[str]:
@@ -446,18 +436,17 @@ class Raft:
         snapshot, because after a rejoin the snapshot frees its disk.
         """
         journal = self.journal
-        followers = self.followers
         window = self._rules.send_window
         if self._heartbeat_is_due:
             self._update_retain_from()
         ready: dict[str, int] = {}
         for follower in self.replicas.reachable:
-            next_index = followers.next_index[follower]
+            progress = self.followers.progress[follower]
+            next_index = progress.next_index
             if next_index <= journal.last_index:
-                if next_index <= journal.first_index:
-                    followers.stranded.add(follower)
-                is_blocked = follower in followers.stranded or follower in followers.full
-                if not is_blocked and window.has_room(follower):
+                if next_index <= journal.first_index and not progress.needs_snapshot:
+                    progress.state = ProgressState.PROBE
+                if not progress.is_paused and window.has_room(follower):
                     ready[follower] = next_index
                     continue
             if self._heartbeat_is_due:
@@ -496,27 +485,27 @@ class Raft:
             message = msgspec.structs.replace(message, traces=traces)
         self._send_append(follower, message)
         next_index = first + len(entries)
-        self.followers.next_index[follower] = next_index
+        self.followers.progress[follower].next_index = next_index
         window.sent(follower, next_index, sum([len(entry[0]) for entry in entries]))
         return next_index <= self.journal.last_index and window.has_room(follower)
 
     def _send_append(self, follower: str, message: AppendEntries) -> None:
-        self.followers.told[follower] = message.commit_index
+        self.followers.progress[follower].sent_commit_index = message.commit_index
         self._send(follower, message)
 
     def _send_heartbeat(self, follower: str) -> None:
         """Send an AppendEntries without entries.
 
         The heartbeat names the last entry sent, which the follower confirms or rejects.  If that
-        entry is compacted or the follower is stranded, the heartbeat names the follower's match
+        entry is compacted or the follower needs a snapshot, the heartbeat names its match
         index instead (`retain_from` if that is unknown), but at least the journal's first index.
         A follower that lacks the named entry rejects the heartbeat, but still learns who leads.
         """
-        followers = self.followers
+        progress = self.followers.progress[follower]
         first_index = self.journal.first_index
-        previous_index = followers.next_index[follower] - 1
-        if previous_index < first_index or follower in followers.stranded:
-            confirmed = followers.matched.get(follower, self.retain_from)
+        previous_index = progress.next_index - 1
+        if previous_index < first_index or progress.needs_snapshot:
+            confirmed = self.retain_from if progress.match_index is None else progress.match_index
             previous_index = max(confirmed, first_index)
         previous_term = self.journal.term_at(previous_index)
         assert previous_term is not None, "the journal has the entry that a heartbeat names"
@@ -532,22 +521,20 @@ class Raft:
             is_cluster_full=self._space.is_cluster_full,
         )
         self._send_append(follower, heartbeat)
-        if follower in followers.stranded:
-            if follower in followers.probed:
-                # Repeat the request with every heartbeat: a follower forgets it after a restart or
-                # a change of leader.  Ask for at least `retain_from`, because a transfer triggers a
-                # checkpoint, and each checkpoint compacts the journal up to there.
-                self._send(
-                    follower, CheckpointNeeded(self.term, max(first_index, self.retain_from))
-                )
-            followers.probed.add(follower)
+        if progress.state is ProgressState.PROBE:
+            progress.state = ProgressState.SNAPSHOT
+        elif progress.state is ProgressState.SNAPSHOT:
+            # Repeat the request with every heartbeat: a follower forgets it after a restart or a
+            # change of leader.  Ask for at least `retain_from`, because a transfer triggers a
+            # checkpoint, and each checkpoint compacts the journal up to there.
+            self._send(follower, CheckpointNeeded(self.term, max(first_index, self.retain_from)))
 
     @property
-    def has_news(self) -> bool:
+    def has_unsent_commit(self) -> bool:
         """Tell whether this leader has not yet sent its commit index to some connected member."""
         if self.is_leader:
             for follower in self.replicas.reachable:
-                if self.followers.told.get(follower, 0) < self.commit_index:
+                if self.followers.progress[follower].sent_commit_index < self.commit_index:
                     return True
         return False
 
@@ -558,8 +545,11 @@ class Raft:
             among: The members to consider; None for all.
         """
         if self.is_leader:
-            for follower in self.followers.untold(self.replicas.reachable, self.commit_index):
-                if among is None or follower in among:
+            for follower in sorted(self.replicas.reachable):
+                lacks_commit = (
+                    self.followers.progress[follower].sent_commit_index < self.commit_index
+                )
+                if lacks_commit and (among is None or follower in among):
                     self._send_heartbeat(follower)
 
     def report_disks(self, times: DiskTimes) -> None:
@@ -677,7 +667,6 @@ class Raft:
         """Update a follower's progress from its reply."""
         if not self.is_leader or not 0 < message.next_index <= self.journal.last_index + 1:
             return
-        followers = self.followers
         window = self._rules.send_window
         reply = self._rules.acknowledgements.admit(
             sender,
@@ -688,25 +677,28 @@ class Raft:
         )
         if reply is None:
             return
-        followers.heard(sender, self._library.now, reply)
+        progress = self.followers.progress[sender]
+        progress.replied(self._library.now, reply)
+        if reply.has_readers:
+            self.followers.readers_heard_at = self._library.now
         if reply.lacks_space or self._space.is_cluster_full:
             self._judge_space()
         if reply.success:
             window.acknowledged(sender, reply.next_index)
             if self._traces.is_following:
                 self._traces.acknowledged(sender, reply.next_index)
-            followers.matched_at(sender, reply.next_index - 1)
+            progress.acknowledged(reply.next_index - 1)
         if reply.reset:
-            followers.rewound(sender, reply, self.journal.first_index)
+            progress.rejected(reply, self.journal.first_index)
             window.drop(sender)
         reports_position = reply.success or reply.reset
         is_within_journal = message.next_index > self.journal.first_index
-        if sender in followers.stranded and reports_position and is_within_journal:
+        if progress.needs_snapshot and reports_position and is_within_journal:
             # The follower needs no compacted entries after all.
-            followers.clear_stranded(sender)
-            followers.next_index[sender] = message.next_index
-        lacks_entries = followers.next_index[sender] <= self.journal.last_index
-        if lacks_entries and sender not in followers.full:
+            progress.state = ProgressState.REPLICATE
+            progress.next_index = message.next_index
+        lacks_entries = progress.next_index <= self.journal.last_index
+        if lacks_entries and not progress.is_full:
             # The next tick may be able to send this follower more entries.
             self._needs_tick = True
         admitted = self._rules.commit_gate.admit(sender, reply, self.journal.acknowledgeable_index)
@@ -714,14 +706,14 @@ class Raft:
 
     def _judge_space(self) -> None:
         """Decide whether full voters leave this leader without a majority that has space."""
-        lacking = self.followers.lacking_space
+        lacking = self.followers.lacking_space()
         full = {each: cause for each, cause in lacking.items() if each in self.voters}
         if not full:
             self._space.judge_cluster({})
             return
         absent = self._absent_voters()
         # An absent voter cannot store entries either, nor can a voter that needs a snapshot.
-        working = self.replicas.counting.keys() - absent - self.followers.stranded
+        working = self.replicas.counting.keys() - absent - self.followers.needing_snapshot()
         own_count = 0 if self._space.is_full else 1
         if len(working - full.keys()) + own_count >= self.majority_size:
             self._space.judge_cluster({}, absent)
@@ -737,7 +729,7 @@ class Raft:
 
     def _without_allowance(self, full: Collection[str], working: set[str]) -> dict[str, Allowance]:
         """Return the reports of the full voters without an allowance, unless a majority has one."""
-        allowances = self.followers.allowances
+        allowances = {voter: self.followers.progress[voter].allowance for voter in full}
         lacking = {
             each: allowances[each] for each in full if allowances[each] is not Allowance.AVAILABLE
         }
@@ -769,7 +761,7 @@ class Raft:
             voters = voters | (before - {self.replicas.node_id})
         common_index = min(self.journal.durable_index, self.commit_index)
         for voter in voters:
-            common_index = min(common_index, self.followers.matched.get(voter, 0))
+            common_index = min(common_index, self.followers.get(voter).match_index or 0)
         self.retain_from = max(self.retain_from, common_index)
 
     # --- Peers and membership -------------------------------------------------------------------
@@ -779,7 +771,7 @@ class Raft:
         self._library.enter()
         self.replicas.connect(node_id, directory_id, level)
         if node_id in self.replicas.reachable:
-            self.followers.came_back(node_id, self.journal.last_index + 1)
+            self.followers.resume(node_id, self.journal.last_index + 1)
 
     def peer_disconnected(self, node_id: str) -> None:
         self._library.enter()
@@ -809,7 +801,7 @@ class Raft:
             self._rules.drop(node_id)
             self.followers.forget(node_id)
         for node_id in self.replicas.reachable:
-            self.followers.came_back(node_id, self.journal.last_index + 1)
+            self.followers.resume(node_id, self.journal.last_index + 1)
         self._elections.voters_changed()
 
     def successors(self) -> list[str]:
@@ -820,7 +812,7 @@ class Raft:
         """
 
         def rank(voter: str) -> tuple[int, int]:
-            committed = min(self.matched.get(voter, 0), self.commit_index)
+            committed = min(self.followers.get(voter).match_index or 0, self.commit_index)
             return committed, -self.disk_times_of(voter).journal_sync_ms
 
         return sorted(self.replicas.counting, key=rank, reverse=True)
@@ -835,7 +827,8 @@ class Raft:
         waits_for_disk = is_disk_slow and self.journal.acknowledgeable_index < last_index
         cannot_apply = waits_for_disk or self._space.applicable(1) == 0
         is_applied = self.last_applied == last_index or cannot_apply
-        return not self._proposals and is_applied and self.matched.get(voter) == last_index
+        has_all_entries = self.followers.get(voter).match_index == last_index
+        return not self._proposals and is_applied and has_all_entries
 
     def send_timeout_now(self, voter: str) -> None:
         """Tell a voter that has caught up to start an election."""
@@ -871,7 +864,7 @@ class Raft:
         self.followers.clear()
         self._space.judge_cluster({})
         for node_id in self.replicas.reachable:
-            self.followers.came_back(node_id, self.journal.last_index + 1)
+            self.followers.resume(node_id, self.journal.last_index + 1)
         self._elections.wait_for_leader()
 
 

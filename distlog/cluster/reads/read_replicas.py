@@ -46,11 +46,12 @@ class ReadReplicas:
     def tick(self, raft: Raft) -> None:
         """Update `caught_up`.  Call it once per heartbeat."""
         self._commit_indexes.append(raft.commit_index)
-        followers = raft.followers
-        healthy = raft.heard_lately(followers.matched) - followers.lacking_space.keys()
         self.caught_up = {}
-        for follower in sorted(healthy):
-            if followers.matched[follower] >= self._commit_indexes[0]:
+        for follower in sorted(raft.recently_active(raft.followers.progress)):
+            progress = raft.followers.progress[follower]
+            if progress.match_index is None or progress.space_cause:
+                continue
+            if progress.match_index >= self._commit_indexes[0]:
                 offer = self.offer_of(follower)
                 if offer != NO_OFFER:
                     self.caught_up[follower] = offer

@@ -425,11 +425,11 @@ def _member(
     own = node_id == replica.raft.replicas.node_id
     match_index = None
     if raft.is_leader:
-        known = raft.followers.last_matched
-        match_index = replica.journal.acknowledgeable_index if own else known.get(node_id, 0)
+        known = raft.followers.get(node_id).last_match_index or 0
+        match_index = replica.journal.acknowledgeable_index if own else known
     addresses = addresses_of(node_id)
     disk_times = replica.disk_watch.times if own else raft.disk_times_of(node_id)
-    cause = replica.space.cause if own else raft.followers.lacking_space.get(node_id, "")
+    cause = replica.space.cause if own else raft.followers.get(node_id).space_cause
     return MemberStatus(
         node_id=node_id,
         client_address=addresses.client,

@@ -33,7 +33,7 @@ from distlog.cluster.reads.status import (
 )
 from distlog.cluster.reads.tails import Tails
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S, Attachment, not_found
-from distlog.cluster.replica.commit_news import AWAIT_TIMEOUT_S
+from distlog.cluster.replica.commit_notifier import AWAIT_TIMEOUT_S
 from distlog.cluster.replica.isolation import CUT_OFF, Isolation
 from distlog.errors import (
     CorruptBatch,

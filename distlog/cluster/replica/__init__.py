@@ -8,7 +8,7 @@ An append is acknowledged when a majority has it on disk and the leader has appl
     refused_batches gives a Kafka batch the error of the refused batch before it
     stale_errors    the errors that a leader confirms before it reports them
     batching_delay  decides how long waiting commands wait for further commands
-    commit_news     decides when the leader tells its followers of a commit
+    commit_notifier decides when the leader tells its followers of a commit
     members         adds, promotes and removes members, one change at a time
     checkpoints     writes checkpoints, compacts the journal, and recovers at startup
     cluster_level   tracks which parts of the replicated format all members support

@@ -140,7 +140,12 @@ class Delegation:
         raft = self._raft
         if not raft.is_leader:
             raise no_leader("this node has just lost leadership")
-        return {**raft.followers.last_matched, raft.replicas.node_id: raft.journal.last_index}
+        matched = {
+            follower: progress.last_match_index
+            for follower, progress in raft.followers.progress.items()
+            if progress.last_match_index is not None
+        }
+        return {**matched, raft.replicas.node_id: raft.journal.last_index}
 
     async def ask(self, request: DelegatedWrite) -> int:
         """Send a request to the leader, and return the id in its reply.

@@ -189,11 +189,10 @@ class DiskWatch:
 
     def _faster_voters(self, journal_s: float, data_s: float) -> list[str]:
         """Return the voters that take entries, and would lead much faster than this node."""
-        followers = self._raft.followers
-        taking = self._raft.heard_lately(self._raft.replicas.counting)
-        taking -= followers.full | followers.stranded
         faster = []
-        for voter in sorted(taking):
+        for voter in sorted(self._raft.recently_active(self._raft.replicas.counting)):
+            if self._raft.followers.get(voter).is_paused:
+                continue
             times = self._raft.disk_times_of(voter)
             has_faster_journal = LAG_FACTOR * times.journal_sync_ms <= 1000 * journal_s
             has_faster_data = LAG_FACTOR * times.checkpoint_ms <= 1000 * data_s

@@ -846,7 +846,7 @@ class MembershipChanges:
             member_views={
                 each: MemberView(
                     answers=each in answering,
-                    lag=raft.journal.last_index - raft.matched.get(each, 0),
+                    lag=raft.journal.last_index - (raft.followers.get(each).match_index or 0),
                     has_caught_up=each in caught_up,
                     heard_at=self.context.heard_at(each),
                     silent_s=now - self._silent_since.get(each, now),
@@ -874,8 +874,8 @@ class MembershipChanges:
             if self._rules.caught_up.watch(
                 learner,
                 # A learner that must fetch a snapshot is far behind, however few entries it lacks.
-                is_silent=learner not in heard or learner in raft.stranded,
-                match_index=raft.matched.get(learner, 0),
+                is_silent=learner not in heard or raft.followers.get(learner).needs_snapshot,
+                match_index=raft.followers.get(learner).match_index or 0,
                 needed_index=raft.retain_from,
                 last_index=raft.journal.last_index,
                 now=raft.now,

@@ -87,8 +87,8 @@ class UsageMeter:
         replica = self._attachment.replica
         followers = replica.raft.followers
         voters = replica.raft.voters
-        if replica.space.is_full or not followers.lacking_space.keys().isdisjoint(voters):
+        if replica.space.is_full or not followers.lacking_space().keys().isdisjoint(voters):
             # A full node takes no records, although its disk may have a margin left.
             return 0
-        sizes = [replica.space.free_size, *map(followers.free_sizes.get, voters)]
+        sizes = [replica.space.free_size, *(followers.get(voter).free_size for voter in voters)]
         return min((each for each in sizes if each is not None), default=None)

@@ -506,7 +506,7 @@ def _consensus(samples: MetricSamples, node: Node, replica: Replica) -> None:
             samples.put("member_level_max", raft.replicas.levels[member], member)
         samples.put("peer_queue_bytes", node.peers.waiting_size(member), member)
         if raft.is_leader:
-            known = raft.followers.last_matched.get(member, 0)
+            known = raft.followers.get(member).last_match_index or 0
             samples.put("raft_follower_lag_entries", replica.journal.last_index - known, member)
 
 

@@ -256,7 +256,7 @@ async def an_acknowledgement_of_what_is_lost(cluster: SimulatedCluster) -> None:
     index = raft.commit_index + 1
 
     def has_acknowledged(machine: Machine) -> bool:
-        return bool(raft.followers.matched.get(machine.name, 0) >= index)
+        return bool((raft.followers.get(machine.name).match_index or 0) >= index)
 
     assert await cluster.wait_until(lambda: has_acknowledged(victim), "it acknowledges")
     lose_everything_unsynced([victim])

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from distlog import SyncClient
-from distlog.cluster.replica.commit_news import AWAIT_TIMEOUT_S
+from distlog.cluster.replica.commit_notifier import AWAIT_TIMEOUT_S
 from distlog.errors import InvalidRequest, NoLeader, NotLeader, TopicNotFound, Unreachable
 from distlog.testing import cluster
 from distlog.testing.cluster import COMMIT_WAIT_S

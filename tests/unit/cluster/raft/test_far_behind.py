@@ -37,7 +37,7 @@ def test_far_behind_voter_is_notified_and_quiet() -> None:
         cluster.tick("c")
         cluster.deliver("c", "a")
     assert set(needed) == {cluster["a"].journal.first_index}
-    assert cluster["a"].raft.stranded == {"c"}
+    assert cluster["a"].raft.followers.needing_snapshot() == {"c"}
     assert not cluster.queues["c", "b"], "it hears its leader, and campaigns with nobody"
     assert cluster["c"].raft.term == term
     assert cluster["c"].raft.leader_id == "a"
@@ -52,12 +52,12 @@ def test_full_voter_is_notified_too() -> None:
     full.raft.checkpoint_needed = needed.append
     leader = cluster["a"].raft
     # The leader knows nothing of a new member, so it begins at the end of its journal.
-    leader.followers.next_index["c"] = leader.journal.last_index
+    leader.followers.progress["c"].next_index = leader.journal.last_index
     for _ in range(10):
         cluster.tick("a")
         cluster.exchange("a", "b")
         cluster.exchange("a", "c")
-    assert leader.followers.lacking_space == {"c": "bytes"}
+    assert leader.followers.lacking_space() == {"c": "bytes"}
     assert set(needed) == {leader.journal.first_index}
 
 
@@ -82,7 +82,7 @@ def test_replication_resumes_after_snapshot() -> None:
         cluster.tick("a")
         cluster.deliver("a", "c")
         cluster.deliver("c", "a")
-    assert cluster["a"].raft.stranded == {"c"}
+    assert cluster["a"].raft.followers.needing_snapshot() == {"c"}
     # Its journal restarts at the leader's checkpoint, as after a snapshot install.
     applied = cluster["a"].raft.last_applied
     journal = cluster["c"].journal
@@ -96,7 +96,7 @@ def test_replication_resumes_after_snapshot() -> None:
     cluster.lose("c")
     cluster.propose("a", b"after")
     cluster.settle("a", "b", "c", rounds=30)
-    assert cluster["a"].raft.stranded == set()
+    assert cluster["a"].raft.followers.needing_snapshot() == set()
     assert cluster["c"].journal.last_index == cluster["a"].journal.last_index
 
 

@@ -38,8 +38,8 @@ def test_a_full_follower_answers_without_acknowledging() -> None:
     assert (reply.next_index, reply.success, reply.is_refusing) == (before + 1, True, True)
     assert cluster["b"].journal.last_index == before
     cluster.deliver("b", "a")
-    assert cluster["a"].raft.followers.lacking_space == {"b": "bytes"}
-    assert cluster["a"].raft.matched["b"] == before
+    assert cluster["a"].raft.followers.lacking_space() == {"b": "bytes"}
+    assert cluster["a"].raft.followers.progress["b"].match_index == before
 
 
 def test_majority_continues_without_full_follower() -> None:
@@ -80,7 +80,7 @@ def test_refusing_follower_learns_of_compaction() -> None:
         cluster.propose("a", b"%d" % number)
         cluster.settle("a", "b", "c")
     leader = cluster["a"].raft
-    assert (leader.followers.full, needed) == ({"b"}, [])
+    assert (leader.followers.progress["b"].is_full, needed) == (True, [])
     leader.journal.compact(leader.last_applied - 1)
     cluster.settle("a", "b", "c", rounds=8)
     assert set(needed) == {leader.journal.first_index}
@@ -94,7 +94,7 @@ def test_follower_catches_up_when_space_returns() -> None:
     cluster.settle("a", "b", "c")
     cluster["b"].free_disk()
     cluster.settle("a", "b", "c", rounds=8)
-    assert cluster["a"].raft.followers.lacking_space == {}
+    assert cluster["a"].raft.followers.lacking_space() == {}
     assert cluster["b"].applied == cluster["a"].applied
 
 
@@ -155,11 +155,13 @@ def test_earlier_proposals_may_use_half_of_reserve() -> None:
     cluster.propose("a", *LARGE[:2])
     cluster.settle("a", "b", "c", rounds=8)
     assert b.applied == cluster["a"].applied
-    assert cluster["a"].raft.followers.full == set(), "it takes what is sent to it"
-    assert cluster["a"].raft.followers.lacking_space == {"b": "bytes"}, "and it had better not lead"
+    assert not cluster["a"].raft.followers.progress["b"].is_full, "it takes what is sent to it"
+    assert cluster["a"].raft.followers.lacking_space() == {"b": "bytes"}, (
+        "and it had better not lead"
+    )
     cluster.propose("a", *LARGE)
     cluster.settle("a", "b", "c", rounds=8)
-    assert cluster["a"].raft.followers.lacking_space == {"b": "bytes"}
+    assert cluster["a"].raft.followers.lacking_space() == {"b": "bytes"}
     assert b.reserve.held >= RESERVE_SIZE // 2, "the other half is for what must not be refused"
 
 

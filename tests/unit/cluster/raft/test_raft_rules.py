@@ -167,9 +167,10 @@ def a_follower_that_is_sent_old_entries_again(rules: Any) -> tuple[Voters, int]:
 def test_v02_resent_entries_delete_nothing() -> None:
     cluster, last_index = a_follower_that_is_sent_old_entries_again(complete_rules)
     assert cluster["b"].journal.last_index == last_index
-    before = dict(cluster["a"].raft.matched)
+    followers = cluster["a"].raft.followers
+    before = [followers.get(name).match_index for name in "bc"]
     cluster.deliver("b", "a")
-    assert cluster["a"].raft.matched == before
+    assert [followers.get(name).match_index for name in "bc"] == before
 
 
 def test_v02_without_filter_acked_entries_vanish() -> None:
@@ -328,7 +329,7 @@ def test_all_voters_learn_safe_compaction_index() -> None:
     cluster.elect("a", "b", "c")
     cluster.propose("a", *COMMANDS)
     cluster.settle("a", "b")
-    assert cluster["a"].raft.retain_from == cluster["a"].raft.matched["c"]
+    assert cluster["a"].raft.retain_from == cluster["a"].raft.followers.progress["c"].match_index
     assert cluster["a"].raft.retain_from < cluster["a"].journal.last_index
     cluster.settle("a", "b", "c", rounds=6)
     last_index = cluster["a"].journal.last_index
@@ -389,7 +390,7 @@ def test_low_guess_does_not_mark_voter_far_behind() -> None:
         cluster.settle(leader, follower)
         cluster.lose("a")
     cluster.settle("b", "a", rounds=8)
-    assert cluster["b"].raft.stranded == set()
+    assert cluster["b"].raft.followers.needing_snapshot() == set()
     assert cluster["a"].journal.last_index == cluster["b"].journal.last_index
 
 
@@ -415,11 +416,11 @@ def test_rewound_voter_resumes_after_its_match() -> None:
     leader.receive("c", refusal)
     cluster.exchange("a", "b")
     cluster.deliver("c", "a")
-    assert leader.matched["c"] > 40
+    assert leader.followers.progress["c"].match_index > 40
     remove_files = cluster["a"].journal.compact(min(leader.last_applied - 1, leader.retain_from))
     assert remove_files is not None
     remove_files()
     assert cluster["a"].journal.first_index > 3
     cluster.settle("a", "b", "c")
-    assert leader.stranded == set()
+    assert leader.followers.needing_snapshot() == set()
     assert cluster["c"].applied == cluster["a"].applied

@@ -179,7 +179,7 @@ def test_longest_connected_current_voter_is_chosen() -> None:
     assert raft.successors() == ["b", "c"]
     cluster.restart("b", cluster["b"].disk.kill())
     cluster.settle("a", "b", "c")
-    assert raft.matched["b"] == raft.matched["c"]
+    assert raft.followers.progress["b"].match_index == raft.followers.progress["c"].match_index
     assert raft.successors() == ["c", "b"]
     cluster.propose("a", b"x")
     cluster.settle("a", "b", rounds=2)

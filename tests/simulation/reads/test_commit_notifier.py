@@ -13,7 +13,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.nodes import RemoteNode
 from distlog.cluster.reads.status import SegmentLimits
-from distlog.cluster.replica.commit_news import (
+from distlog.cluster.replica.commit_notifier import (
     AWAIT_TIMEOUT_S,
     DELAY_S,
     READERS_RETURN_S,

@@ -34,8 +34,8 @@ AWAIT_TIMEOUT_S = 2 * SERIES_DELAY_S
 READERS_RETURN_S = 1.0
 
 
-class CommitNews:
-    """The commit index that the leader has not sent to all followers yet."""
+class CommitNotifier:
+    """Sends the commit index to the followers if no entry carries it in time."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class CommitNews:
         flush: Callable[[], None],
         guarded: Callable[[Callable[[], object]], None],
     ) -> None:
-        """Begin without news.
+        """Begin with nothing to send.
 
         Args:
             flush: Sends the queued messages now.
@@ -69,10 +69,11 @@ class CommitNews:
                 self._series_index = raft_index
             self._appended_at = now
 
-    def spread(self) -> None:
+    def schedule(self) -> None:
         """Send a new commit index to the followers with waiting readers, and later to the rest."""
         raft = self._raft
-        if with_readers := raft.followers.with_readers:
+        followers = raft.followers.progress
+        if with_readers := [name for name, progress in followers.items() if progress.has_readers]:
             raft.announce_commit(with_readers)
             self._flush()
         delay_s = SERIES_DELAY_S if self._may_wait_long() else DELAY_S
@@ -90,7 +91,7 @@ class CommitNews:
         if raft.now - followers.readers_heard_at < READERS_RETURN_S:
             return False
         for follower in raft.replicas.reachable:
-            lacks_more = followers.told.get(follower, 0) < raft.commit_index - 1
+            lacks_more = followers.progress[follower].sent_commit_index < raft.commit_index - 1
             if lacks_more or raft.replicas.levels[follower] < AWAITED_COMMITS_LEVEL:
                 return False
         return True
