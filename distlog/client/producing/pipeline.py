@@ -517,7 +517,6 @@ class Pipeline:
             for sender, blocks in taken.items():
                 self._fail_blocks(blocks, error, receipts, is_own=failed in (None, sender))
         for sender in taken:
-            sender.stop_linger()
             sender.changed.set()
         self._backlog.changed()
         self.idle.set()

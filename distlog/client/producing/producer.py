@@ -525,8 +525,6 @@ class Producer:
         FORKS.closed(self)
         self.is_closed = True
         self._is_dropped = True
-        for sender in self.pipeline.senders.values():
-            sender.stop_linger()
         self._task.cancel()
 
     def warn_of_losses(self) -> None:

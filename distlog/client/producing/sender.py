@@ -15,6 +15,7 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Sequence
 
+from distlog.api.bundles import Bundle
 from distlog.api.log.v1 import log_pb2
 from distlog.client.loop_watch import LoopWatch
 from distlog.client.monkey_patches import check_timers
@@ -96,9 +97,6 @@ class Sender:
         self._work = asyncio.Event()
         # The batching delay.
         self._linger_s = linger_s
-        # When the delay ends for the open blocks, on the loop's clock.
-        self._linger_end = 0.0
-        self._linger_timer: asyncio.TimerHandle | None = None
         # The round trips of the current stream.
         self._pacing = Pacing()
         # Time of the last acknowledgement from any shard, or of the first record after an idle
@@ -113,9 +111,9 @@ class Sender:
         self._offsets_min: dict[int, int] = {}
         # The window's next sequence when the caller last yielded to the event loop.
         self.noticed_sequence = 0
-        # The number of blocks that gRPC has sent on the current stream.
+        # The number of messages that gRPC has sent on the current stream.
         self._written_count = 0
-        # Whether gRPC still waits to send a block on the current stream.
+        # Whether gRPC still waits to send a message on the current stream.
         self._is_write_blocked = False
 
     def use_identity(self, producer_id: int, epoch: int) -> None:
@@ -179,20 +177,14 @@ class Sender:
         self._work.set()
 
     def begin_block(self) -> None:
-        """Wake the task for a new or full block, and start the batching delay."""
-        if self._linger_s:
-            self._linger_end = self._loop.time() + self._linger_s
+        """Wake the task for a new or full block."""
         self._work.set()
 
     def end_linger(self) -> None:
         """End the batching delay: send the open blocks now."""
-        self._linger_end = 0.0
-        self._work.set()
-
-    def stop_linger(self) -> None:
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
-            self._linger_timer = None
+        if self._linger_s:
+            self.window.end_linger()
+            self._work.set()
 
     # --- Sending ---
 
@@ -322,42 +314,48 @@ class Sender:
     async def _write_all(self, stream: ProduceStream, idle_timeout: IdleTimeout) -> None:
         window = self.window
         while True:
-            has_lingered = not self._linger_end or self._loop.time() >= self._linger_end
-            delay_s = self._cut_delay_s() if has_lingered else math.inf
+            delay_s = self._cut_delay_s()
             if not delay_s:
                 window.cut()
                 continue
-            block = None if self.is_halting and not window.is_in_doubt else window.take_next()
-            if block is None:
+            bundle = self._take_bundle(stream)
+            if not bundle.parts:
                 if window.needs_epoch:
                     stream.cancel("the next block needs a new epoch")
                     return
-                if not has_lingered and self._linger_timer is None:
-                    self._linger_timer = self._loop.call_at(self._linger_end, self._linger_over)
                 await wait_at_most(self._work, delay_s)
                 continue
             self._pacing.sent_at = self._loop.time()
             idle_timeout.watch()
-            if block.span is not None:
-                block.span.event("sent", {"server.address": stream.node.title})
             self._is_write_blocked = True
-            if not await stream.write(block.request):
+            if not await stream.write(bundle):
                 return
             self._is_write_blocked = False
             self._written_count += 1
 
+    def _take_bundle(self, stream: ProduceStream) -> Bundle:
+        """Take the blocks that may be sent now, as far as they fit into one message."""
+        bundle = stream.new_bundle()
+        if self.is_halting and not self.window.is_in_doubt:
+            return bundle
+        while (block := self.window.take_next(bundle.room)) is not None:
+            bundle.add(block.request)
+            if block.span is not None:
+                block.span.event("sent", {"server.address": stream.node.title})
+        return bundle
+
     def _cut_delay_s(self) -> float:
         """Return how long the partial blocks stay open, unless an answer comes."""
         window = self.window
+        if self._linger_s and (since := window.lingers_since) is not None:
+            left_s = since + self._linger_s - self._loop.time()
+            if left_s > 0:
+                return left_s
         if window.may_cut:
             return 0.0
         if not window.may_overlap:
             return math.inf
         return self._pacing.delay_s(window.in_flight_count + window.open_count, self._loop.time())
-
-    def _linger_over(self) -> None:
-        self._linger_timer = None
-        self._work.set()
 
     async def _read_all(self, stream: ProduceStream) -> DistlogError:
         try:

@@ -6,6 +6,7 @@
 A round sends all waiting records.  For a node, sixteen calls cost nearly sixteen times as much as
 one call, but a block of sixteen records costs hardly more than a block of one.  Clients usually
 send again as soon as they are answered, so the next round has the records of all callers.
+The blocks of a round share a message, if the node takes bundles.
 On a slow link, a round may begin before the earlier rounds are answered (see `pacing`).
 
 The log holds all records of a block or none, so the outcome of the block is the outcome of each
@@ -375,7 +376,8 @@ class SingleRecords:
         if self._waiting:
             self._changed.set()
         try:
-            response = await _exchange(stream, request, block, timeout_s)
+            is_alone = len(self._in_flight) <= 1
+            response = await _exchange(stream, request, block, timeout_s, is_alone=is_alone)
         finally:
             self._on_stream_count -= 1
         self._pacing.answered(now() - sent_at)
@@ -541,11 +543,13 @@ async def _exchange(
     request: log_pb2.ProduceBatchRequest,
     block: Block | None,
     timeout_s: float,
+    *,
+    is_alone: bool = True,
 ) -> log_pb2.ProduceBatchResponse:
     """Send a request with its block; return the response, or raise the refusal that it contains."""
     parts = () if block is None else block.parts()
     data = large_field.join(request.SerializeToString(), BLOCK_FIELD, *parts)
-    response = await stream.call(data, timeout_s)
+    response = await stream.call(data, timeout_s, is_alone=is_alone)
     if response.HasField("error"):
         raise refusal_of(response.error)
     return response

@@ -6,10 +6,12 @@ No I/O: the window decides what to send next.
                   newest                                             oldest
 
 A record joins the open block of its partition.  The block is cut when it is full, when it can be
-sent, or when the next record must not share it.  A cut block has its final sequence and its final
-bytes, one serialized request.  A new stream starts at the oldest block and sends the same bytes
-again.  So the log gets each block at most once and in order, however often a stream breaks.  The
-acknowledged records of a partition are always a prefix of the produced records.
+sent, when a younger block is acknowledged, or when the next record must not share it.
+
+A cut block has its final sequence and its final bytes, one serialized request.  A new stream starts
+at the oldest block and sends the same bytes again.  So the log gets each block at most once and in
+order, however often a stream breaks.  The acknowledged records of a partition are always a prefix
+of the produced records.
 
 Blocks get new sequences only with a new identity, and only if the log cannot hold any of them.
 An epoch has room for a limited number of partitions.  A block for one more partition waits until
@@ -23,6 +25,7 @@ further block on that stream.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -177,6 +180,8 @@ class OpenBlock:
     span: Span | None = None
     # The future of all offsets, for `produce_batch`.
     whole: RecordFuture[range] | None = None
+    # When the batching delay began, on the window's clock; None once the block must not linger.
+    lingers_since: float | None = None
 
     def extend(self, records: Sequence[bytes], serial: int, caller: Caller | None) -> int:
         """Add records that share a serial, and return the size of their frames."""
@@ -305,7 +310,7 @@ class Window:
         if rate_max:
             self.adaptive_limit.fit_quota(rate_max)
         self._blocks: deque[PendingBlock] = deque()
-        # By partition.
+        # By partition, the oldest first.
         self._open: dict[int, OpenBlock] = {}
         # The next sequence, by partition.
         self._sequences: Counter[int] = Counter()
@@ -467,7 +472,7 @@ class Window:
         if partition in self._open:
             self._cut(partition)
         number = self._taken_count() if self.others else self.record_count
-        block = OpenBlock(form, number, serial)
+        block = OpenBlock(form, number, serial, lingers_since=self.adaptive_limit.now())
         self._open[partition] = block
         self._serials.add(serial)
         if self._tracer.is_on:
@@ -487,12 +492,28 @@ class Window:
         block = self._open.get(partition)
         return None if block is None else block.form
 
+    @property
+    def lingers_since(self) -> float | None:
+        """When the oldest open record came; None if there is none, or if it must not linger."""
+        return next((block.lingers_since for block in self._open.values()), None)
+
+    def end_linger(self) -> None:
+        for block in self._open.values():
+            block.lingers_since = None
+
     def cut(self) -> bool:
         """Cut all open blocks; return whether there was one."""
         partitions = tuple(self._open)
         for partition in partitions:
             self._cut(partition)
         return bool(partitions)
+
+    def _cut_older_than(self, number: int) -> None:
+        while self._open:
+            partition, oldest = next(iter(self._open.items()))
+            if oldest.number >= number:
+                return
+            self._cut(partition)
 
     def _cut(self, partition: int) -> None:
         opened = self._open.pop(partition)
@@ -544,10 +565,13 @@ class Window:
             return False
         return self.cost < OVERLAP_SIZE_MAX
 
-    def take_next(self) -> PendingBlock | None:
+    def take_next(self, size_max: float = math.inf) -> PendingBlock | None:
         """Return the next block to send, and count it as in flight.
 
         Returns None if no block waits, too much is in flight, or the epoch has no room for it.
+
+        Args:
+            size_max: A block with a larger request keeps waiting.
         """
         count = self.in_flight_count
         if count == len(self._blocks) or count == STREAM_COUNT_MAX or self._refused:
@@ -555,7 +579,7 @@ class Window:
         block = self._blocks[count]
         if self._in_flight_counts[block.partition] == IN_FLIGHT_COUNT_MAX:
             return None
-        if not self._fits_epoch(block):
+        if len(block.request) > size_max or not self._fits_epoch(block):
             return None
         # A block larger than the limit is sent alone.
         if count and self._in_flight_size + len(block.request) > IN_FLIGHT_SIZE_MAX:
@@ -600,6 +624,8 @@ class Window:
         self.acknowledged_count += block.record_count
         self._serials.remove(block.contents.first_serial)
         self.adaptive_limit.acknowledged(block.cost, block.cut_at, rate_max)
+        # A busy partition always has blocks in flight, and must not hold back the quiet ones.
+        self._cut_older_than(block.contents.number)
         return block
 
     def refuse(self, *, may_be_written: bool) -> None:

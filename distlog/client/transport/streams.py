@@ -13,15 +13,19 @@ from typing import Any
 
 import grpc
 import grpc.aio
+from google.protobuf.message import DecodeError
 
+from distlog.api.bundles import BUNDLE_SIZE_MAX, Bundle
 from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Batch, PartitionCount, batch_of
+from distlog.client.stored_errors import copy_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.timeouts import BatchGrace, IdleTimeout, LineTimeout, SilenceTimeout
-from distlog.errors import OutcomeUnknown, Unreachable
+from distlog.errors import DistlogError, OutcomeUnknown, Unreachable
 
+WANTS_BUNDLES = log_pb2.ProduceBatchRequest(wants_bundles=True).SerializeToString()
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
 SIGN_OF_LIFE = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
 # A reader leaves a node that sends nothing for this long.  Signs of life come every 4 s.
@@ -50,10 +54,46 @@ async def write_request(call: Any, request: bytes) -> bool:
     return True
 
 
+def responses_in(message: log_pb2.ProduceBatchResponse) -> list[log_pb2.ProduceBatchResponse]:
+    """Return the responses in a node's message.  Raises DecodeError for a malformed bundle."""
+    if not message.bundle:
+        return [message]
+    responses = list(map(log_pb2.ProduceBatchResponse.FromString, message.bundle))
+    if any(response.bundle for response in responses):
+        raise DecodeError("a bundle within a bundle")
+    return responses
+
+
+class BundledCalls:
+    """Calls whose requests share a message.  The last call sends it, and reads all responses."""
+
+    def __init__(self, bundle: Bundle) -> None:
+        self.bundle = bundle
+        # An error is a result here, because asyncio would log an exception that nobody awaits.
+        self.unanswered: deque[asyncio.Future[log_pb2.ProduceBatchResponse | DistlogError]] = (
+            deque()
+        )
+
+    def add(self, request: bytes) -> asyncio.Future[log_pb2.ProduceBatchResponse | DistlogError]:
+        self.bundle.add(request)
+        self.unanswered.append(asyncio.get_running_loop().create_future())
+        return self.unanswered[-1]
+
+    def is_last(self, answer: object) -> bool:
+        """Tell whether this is the future of the last call, and still unanswered."""
+        return bool(self.unanswered) and self.unanswered[-1] is answer
+
+    def answer_oldest(self, outcome: log_pb2.ProduceBatchResponse | DistlogError) -> None:
+        future = self.unanswered.popleft()
+        if not future.cancelled():
+            future.set_result(outcome)
+
+
 class ProduceStream:
     """One ProduceBatch call.
 
     Takes serialized requests; each response belongs to the oldest unanswered request.
+    Each stream offers bundles anew, because a relay or a proxy may lead it to an older node.
     """
 
     def __init__(self, node: RemoteNode, on_throttle: Callable[[], None] = lambda: None) -> None:
@@ -64,6 +104,12 @@ class ProduceStream:
         self._is_connected = False
         # Why the client ended the stream; None while it has not.
         self._problem: str | None = None
+        self._has_offered_bundles = False
+        self._takes_bundles = False
+        # The responses of the last message that `read` has not returned yet.
+        self._arrived: deque[log_pb2.ProduceBatchResponse] = deque()
+        # The calls that a further `call` may join.
+        self._open_calls: BundledCalls | None = None
         # Locks serve waiters in order, so each `call` reads the response to its own request.
         self._writing = asyncio.Lock()
         self._reading = asyncio.Lock()
@@ -72,6 +118,11 @@ class ProduceStream:
     def is_over(self) -> bool:
         """Whether the stream has ended."""
         return self._problem is not None or self._call.done()
+
+    @property
+    def has_response(self) -> bool:
+        """Whether `read` would return at once."""
+        return bool(self._arrived)
 
     def explains_delay(self, timeout_s: float, late_s: float) -> bool:
         """Return whether a slow line explains that a response is late."""
@@ -95,17 +146,37 @@ class ProduceStream:
             raise read_error(failure, self.node.title) from None
         self._is_connected = True
 
-    async def write(self, request: bytes) -> bool:
-        """Send a request.  Returns False if the stream has ended; `read` raises the reason."""
-        return await write_request(self._call, request)
+    def new_bundle(self) -> Bundle:
+        """Begin a message.  It has room for only one request until the node has agreed."""
+        return Bundle() if self._takes_bundles else Bundle(count_max=1)
+
+    async def write(self, bundle: Bundle) -> bool:
+        """Send requests.  Returns False if the stream has ended; `read` raises the reason."""
+        message = bundle.parts[0]
+        if len(bundle.parts) > 1:
+            message = log_pb2.ProduceBatchRequest(bundle=bundle.parts).SerializeToString()
+        elif not self._has_offered_bundles and len(message) < BUNDLE_SIZE_MAX:
+            # The offer waits for a small request, because adding the field copies the request.
+            self._has_offered_bundles = True
+            message += WANTS_BUNDLES
+        return await write_request(self._call, message)
 
     async def read(self) -> log_pb2.ProduceBatchResponse:
         """Return the next response.
 
         If the stream has ended, raises the node's refusal or OutcomeUnknown.
         """
-        while (response := await self._read_message()).is_throttled:
-            self._on_throttle()
+        while not self._arrived:
+            message = await self._read_message()
+            if message.is_throttled:
+                self._on_throttle()
+                continue
+            try:
+                self._arrived += responses_in(message)
+            except DecodeError:
+                self.cancel("it sent a malformed bundle")
+        response = self._arrived.popleft()
+        self._takes_bundles = response.takes_bundles
         return response
 
     async def _read_message(self) -> log_pb2.ProduceBatchResponse:
@@ -130,29 +201,58 @@ class ProduceStream:
         found: log_pb2.ProduceBatchResponse = response
         return found
 
-    async def call(self, request: bytes, timeout_s: float) -> log_pb2.ProduceBatchResponse:
+    async def call(
+        self, request: bytes, timeout_s: float, *, is_alone: bool = True
+    ) -> log_pb2.ProduceBatchResponse:
         """Send a request and return its response.
 
         Calls may overlap.  Raises the errors of `connect` and `read`.
+
+        Args:
+            is_alone: If false, the calls of this turn of the event loop share a message.
         """
-        is_answered = False
+        calls = self._open_calls
+        if calls is None or len(request) > calls.bundle.room:
+            calls = BundledCalls(self.new_bundle())
+            self._open_calls = calls
+        answer = calls.add(request)
         try:
             async with LineTimeout(timeout_s, self.explains_delay):
-                async with self._writing:
-                    await self.connect()
-                    await self.write(request)
-                async with self._reading:
-                    response = await self.read()
-                    is_answered = True
-                    return response
+                if not is_alone:
+                    await asyncio.sleep(0)
+                if calls.is_last(answer):
+                    await self._exchange(calls)
+                outcome = await answer
         except TimeoutError:
             problem = f"no answer within {timeout_s:.2g} s"
             self.cut(problem, timeout_s)
             raise OutcomeUnknown(f"{self.node.title}: {problem}") from None
         finally:
-            if not is_answered:
-                # Otherwise the next request would get the response to this request.
-                self.cancel()
+            if calls.is_last(answer):
+                self._abandon(calls)
+        if isinstance(outcome, DistlogError):
+            raise copy_of(outcome)
+        return outcome
+
+    async def _exchange(self, calls: BundledCalls) -> None:
+        if self._open_calls is calls:
+            self._open_calls = None
+        try:
+            async with self._writing:
+                await self.connect()
+                await self.write(calls.bundle)
+            async with self._reading:
+                while calls.unanswered:
+                    calls.answer_oldest(await self.read())
+        except DistlogError as error:
+            calls.answer_oldest(copy_of(error))
+            self._abandon(calls)
+
+    def _abandon(self, calls: BundledCalls) -> None:
+        """End the stream, or later requests would get the responses that these calls leave."""
+        self.cancel()
+        while calls.unanswered:
+            calls.answer_oldest(OutcomeUnknown(f"{self.node.title}: {self._problem}"))
 
     def cut(self, problem: str, silent_s: float = 0.0) -> None:
         """End the stream because the node was silent for `silent_s`.
@@ -166,6 +266,7 @@ class ProduceStream:
     def cancel(self, problem: str = "the stream was cancelled") -> None:
         """End the stream without waiting for responses."""
         self._problem = self._problem or problem
+        self._arrived.clear()
         self._call.cancel()
 
 

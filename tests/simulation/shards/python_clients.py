@@ -23,7 +23,7 @@ def any_client(shards, number=-1, **options):
 
 
 def released_client(machine, version="0.4.0", **options):
-    """Return the client of 0.4.0, 0.5.0 or 0.6.0, which knows one address."""
+    """Return the client of 0.4.0 or a later release, which knows one address."""
     package = RELEASES[version].find("TopicDefaults").__module__.partition(".")[0]
     client = importlib.import_module(f"{package}.client").Client(machine.address, **options)
     client.needs_group_thread = False
@@ -34,7 +34,7 @@ def released_client(machine, version="0.4.0", **options):
         return routing.RemoteNode(address, **{parameter: in_process})
 
     nodes = Connections(machine.cluster, lambda: False, node_at=node_at)
-    if version == "0.6.0":
+    if RELEASES[version].level >= RELEASES["0.6.0"].level:
         client._routing.pool.nodes = nodes
     else:
         client._routing._nodes = nodes

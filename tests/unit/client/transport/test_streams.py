@@ -11,7 +11,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.producing import single_records
-from distlog.client.transport.streams import ProduceStream
+from distlog.client.transport.streams import WANTS_BUNDLES, ProduceStream
 from distlog.errors import OutcomeUnknown
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.quick_clients import client_of
@@ -41,6 +41,7 @@ class FakeCall:
 
     async def write(self, request: bytes) -> None:
         await asyncio.sleep(0)
+        request = request.removesuffix(WANTS_BUNDLES)
         self._answers.put_nowait(log_pb2.ProduceBatchResponse(base_offset=len(request)))
         if self._answers.qsize() == CALL_COUNT:
             self.has_all.set()
@@ -83,6 +84,55 @@ async def test_response_of_abandoned_call_is_dropped(abandoned: int) -> None:
     assert isinstance(last, OutcomeUnknown)
     assert abandoned == 0 or others[0].base_offset == 1  # type: ignore[union-attr]
     assert stream.is_over
+
+
+class BundlingCall(FakeCall):
+    """A call whose responses come from the test."""
+
+    async def write(self, request: bytes) -> None:
+        if len(log_pb2.ProduceBatchRequest.FromString(request).bundle) == CALL_COUNT:
+            self.has_all.set()
+
+    def answer(self, **fields: Any) -> None:
+        self.gate.set()
+        self._answers.put_nowait(log_pb2.ProduceBatchResponse(**fields))
+
+    async def begin_calls(self) -> list[asyncio.Task[Any]]:
+        stream = stream_of(self)
+        self.answer(takes_bundles=True)
+        await stream.call(b"", 20)
+        return [
+            asyncio.create_task(stream.call(b"", 20, is_alone=False)) for _ in range(CALL_COUNT)
+        ]
+
+
+@pytest.mark.parametrize("turn_count", [1, 5], ids=["unsent", "sent"])
+@pytest.mark.parametrize("abandoned", range(CALL_COUNT))
+async def test_bundled_calls_outlive_an_abandoned_one(abandoned: int, turn_count: int) -> None:
+    call = BundlingCall()
+    calls = dict(enumerate(await call.begin_calls()))
+    for _ in range(turn_count):
+        await asyncio.sleep(0)
+    calls.pop(abandoned).cancel()
+    for offset in range(CALL_COUNT):
+        call.answer(base_offset=offset)
+    outcomes = await asyncio.gather(*calls.values(), return_exceptions=True)
+    if abandoned == CALL_COUNT - 1:
+        assert set(map(type, outcomes)) == {OutcomeUnknown}
+    else:
+        assert [outcome.base_offset for outcome in outcomes] == list(calls)
+
+
+async def test_malformed_bundle_leaves_the_rest_in_doubt() -> None:
+    call = BundlingCall()
+    first, *others = await call.begin_calls()
+    await call.has_all.wait()
+    call.answer(base_offset=7)
+    assert (await first).base_offset == 7
+    call.answer(bundle=[b"", b"\xff"])
+    for other in others:
+        with pytest.raises(OutcomeUnknown, match="malformed bundle"):
+            await other
 
 
 async def test_idle_stream_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client.transport.streams import responses_in
 from distlog.records.block import (
     Block,
 )
@@ -14,6 +15,18 @@ from tests.support.grpc_server import Serving
 def request(*records: bytes, attributes: int = 0, **fields: Any) -> log_pb2.ProduceBatchRequest:
     block = Block.from_records(records, attributes).encode()
     return log_pb2.ProduceBatchRequest(block=block, **fields)
+
+
+def bundle(*parts: log_pb2.ProduceBatchRequest) -> log_pb2.ProduceBatchRequest:
+    return log_pb2.ProduceBatchRequest(bundle=[part.SerializeToString() for part in parts])
+
+
+async def next_responses(stream: Any, count: int) -> list[log_pb2.ProduceBatchResponse]:
+    """Read so many responses, whether they come alone or in bundles."""
+    responses: list[log_pb2.ProduceBatchResponse] = []
+    while len(responses) < count:
+        responses += responses_in(await stream.read())
+    return responses
 
 
 async def answers(stream: Any) -> list[tuple[int, int]]:

@@ -27,6 +27,7 @@ from tests.support.grpc_server import Serving, refusal, serve
 from tests.support.one_node import OneNode, on_node
 from tests.support.running import run_by
 from tests.support.secured_server import RecordedAudit, Secured, secured
+from tests.unit.server.grpc import producing
 
 pytestmark = pytest.mark.usefixtures("both_ways")
 
@@ -192,6 +193,17 @@ def test_denied_block_does_not_end_stream() -> None:
         assert isinstance(denied, NotAuthorized)
         assert (await call.read()).base_offset == 1
         call.cancel()
+
+    run_secured((ROOT, WRITES), body)
+
+
+def test_each_part_of_a_bundle_needs_its_right() -> None:
+    async def body(server: Secured, log: Any, cluster: Any) -> None:
+        allowed = producing.request(b"y", topic="orders-1", wants_bundles=True)
+        denied = producing.request(b"y", topic="bills")
+        call = log.ProduceBatch(iter([allowed, producing.bundle(allowed, denied, allowed)]))
+        responses = await producing.next_responses(call, 4)
+        assert [each.error.reason for each in responses] == ["", "", NotAuthorized.reason, ""]
 
     run_secured((ROOT, WRITES), body)
 

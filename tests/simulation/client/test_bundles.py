@@ -1,0 +1,168 @@
+"""Bundled blocks are stored once and in order, whichever node the next stream reaches."""
+
+import asyncio
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+
+from distlog import partition_of
+from distlog.client.transport.streams import ProduceStream
+from tests.simulation.moves import moving
+from tests.simulation.shards.python_clients import any_client, records_in, released_client
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import THREE, simulated, wait_for_leader
+
+PARTITION_COUNT = 6
+
+
+class Wire:
+    """Counts the client's messages, and loses some of the responses."""
+
+    def __init__(self):
+        # The number of requests in each message.
+        self.part_counts = []
+        # By the node's address.
+        self.bundle_counts = Counter()
+        self.is_lost = lambda: False
+
+
+@pytest.fixture
+def wire(monkeypatch):
+    wire = Wire()
+    write = ProduceStream.write
+    read = ProduceStream.read
+
+    async def counted_write(stream, bundle):
+        wire.part_counts.append(len(bundle.parts))
+        if len(bundle.parts) > 1:
+            wire.bundle_counts[stream.node.address] += 1
+        return await write(stream, bundle)
+
+    async def lossy_read(stream):
+        response = await read(stream)
+        if not wire.is_lost():
+            return response
+        stream.cancel("the connection broke")
+        return await read(stream)
+
+    monkeypatch.setattr(ProduceStream, "write", counted_write)
+    monkeypatch.setattr(ProduceStream, "read", lossy_read)
+    return wire
+
+
+@asynccontextmanager
+async def writing(client, random):
+    """Write by a producer and by concurrent calls during the block, and then check the topic."""
+    futures = []
+    is_over = False
+
+    async def write():
+        while not is_over:
+            for _ in range(12):
+                value = b"%d" % len(futures)
+                options = {"key": random.choice((None, value))}
+                if len(futures) % 2:
+                    futures.append(asyncio.create_task(client.produce("t", value, **options)))
+                else:
+                    futures.append(await producer.produce(value, **options))
+            await asyncio.sleep(random.choice((0, 0.002, 0.3)))
+
+    async with client.producer("t") as producer:
+        writer = asyncio.create_task(write())
+        yield
+        is_over = True
+        await writer
+    places = [(partition_of(offset), offset) for offset in await asyncio.gather(*futures)]
+    stored = {(each.partition, each.offset): int(each.value) for each in await records_in(client)}
+    assert stored == {place: number for number, place in enumerate(places)}
+    assert len(stored) == len(places)
+    assert sorted(places[::2]) == sorted(places[::2], key=lambda place: place[0])
+
+
+@pytest.mark.quick
+@run_by(simulated, ("a",))
+async def test_round_is_one_message(cluster, *, wire):
+    async def call_producer(partition):
+        return await (await producer.produce(b"x", partition=partition))
+
+    async def repeat(call, partition):
+        for _ in range(10):
+            await call(partition)
+
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=16)
+        producer = await client.producer("t")
+        for call in call_producer, lambda partition: client.produce("t", b"x", partition=partition):
+            await asyncio.gather(*map(call, range(16)))
+            wire.part_counts.clear()
+            await asyncio.gather(*(repeat(call, partition) for partition in range(16)))
+            assert wire.part_counts == [16] * 10
+
+
+@pytest.mark.seeds(20, sample=2)
+def test_elections_between_versions(seed, wire):
+    async def story(cluster):
+        random = cluster.random
+        await wait_for_leader(cluster)
+        async with client_of(cluster, timeout_s=60) as client:
+            await client.create_topic("t", partition_count=PARTITION_COUNT)
+            wire.is_lost = lambda: random.random() < 0.02
+            async with writing(client, random):
+                for name in random.sample(THREE, 3):
+                    await client.transfer_leadership(name)
+                    await asyncio.sleep(1)
+                    sent_count = len(wire.part_counts)
+                    while len(wire.part_counts) == sent_count:  # noqa: ASYNC110
+                        await asyncio.sleep(0.002)
+                    cluster[name].crash()
+                    await cluster[name].start()
+                    await asyncio.sleep(2)
+        assert wire.bundle_counts
+        assert cluster[THREE[0]].address not in wire.bundle_counts
+
+    simulated(story, seed=seed, released=THREE[:1], version="0.8.0")
+
+
+@pytest.mark.seeds(20, sample=2)
+def test_moves(seed, wire):
+    async def story(shards):
+        async with any_client(shards, timeout_s=60) as client:
+            await client.create_topic("t", partition_count=PARTITION_COUNT, shards="all")
+            wire.is_lost = lambda: shards.random.random() < 0.02
+            async with writing(client, shards.random):
+                for target in (0, 1, 0):
+                    await asyncio.sleep(1)
+                    await moving.move(shards, "t", to=target)
+        assert len(wire.bundle_counts) == 2
+
+    sharded(story, 2, node_count=1, seed=seed)
+
+
+@run_by(simulated, ("a",))
+async def test_released_client_gets_single_responses(cluster):
+    async with released_client(cluster["a"], "0.8.0") as client:
+        await client.create_topic("t", partition_count=PARTITION_COUNT)
+        async with client.producer("t") as producer:
+            futures = [await producer.produce(b"x", partition=n) for n in range(PARTITION_COUNT)]
+        assert [future.result() for future in futures] == [0] * PARTITION_COUNT
+        assert producer.duplicate_count == 0
+
+
+@run_by(simulated, ("a",))
+async def test_quota_counts_each_part(cluster, *, wire):
+    now = asyncio.get_running_loop().time
+    async with client_of(cluster, client_id="slow") as client:
+        await client.create_topic("t", partition_count=30)
+        producer = await client.producer("t")
+        await (await producer.produce(b"agree"))
+        await client.set_quota(client_id="slow", producer_byte_rate=2000)
+        began_at = now()
+        futures = [producer.produce_nowait(bytes(2000), partition=n) for n in range(30)]
+        await futures[0]
+        assert now() - began_at < 1
+        await producer.close()
+        assert 15 < now() - began_at < 35
+        assert wire.part_counts == [1, 30]
