@@ -127,6 +127,8 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
         known = self.find(type(value).__name__)
         if isinstance(value, Enum):
             return known[value.name]
+        if isinstance(value, tuple) and getattr(known, "_fields", None) == value._fields:
+            return known._make(map(self.translated, value))
         if not dataclasses.is_dataclass(value):
             return value
         names = {field.name for field in dataclasses.fields(known) if field.init}
