@@ -225,11 +225,35 @@ def key_of(key: object) -> bytes | None:
     return None if key is None else bytes_of(key, "a key")
 
 
-def header_pairs(headers: GivenHeaders | None) -> Iterable[tuple[str, bytes]]:
-    """Yield name and value of each header, with NULL for None.
+class CheckedHeaders(tuple[tuple[str, bytes], ...]):
+    """A result of `header_pairs`, which needs no second check."""
+
+    __slots__ = ()
+
+
+def header_pairs(headers: GivenHeaders | None) -> CheckedHeaders:
+    """Return name and value of each header, with NULL for None.
 
     Raises TypeError and InvalidRequest.
     """
+    kind = type(headers)
+    pairs: Any = headers
+    if kind is CheckedHeaders:
+        return pairs  # type: ignore[no-any-return]
+    if kind is dict:
+        pairs = pairs.items()
+    elif kind is not list and kind is not tuple:
+        return CheckedHeaders(_converted_pairs(headers))
+    # The usual pairs need no conversion: there may be 100,000 in a second.
+    found = CheckedHeaders(pairs)
+    for pair in found:
+        is_pair = type(pair) is tuple and len(pair) == 2
+        if not (is_pair and type(pair[0]) is str and pair[0].isascii() and type(pair[1]) is bytes):
+            return CheckedHeaders(_converted_pairs(found))
+    return found
+
+
+def _converted_pairs(headers: GivenHeaders | None) -> Iterator[tuple[str, bytes]]:
     pairs = headers.items() if isinstance(headers, Mapping) else headers or ()
     try:
         for pair in pairs:

@@ -122,12 +122,14 @@ class CallbackFuture(Future[Result]):
     """A future whose callbacks never run in the event loop of a `SyncClient`."""
 
     def add_done_callback(self, fn: Callable[[Future[Result]], object]) -> None:
-        super().add_done_callback(partial(_call_outside_loop, fn))
+        super().add_done_callback(partial(_call_outside_loop, contextvars.copy_context(), fn))
 
 
-def _call_outside_loop(callback: Callable[[Result], object], argument: Result) -> None:
+def _call_outside_loop(
+    context: contextvars.Context, callback: Callable[[Result], object], argument: Result
+) -> None:
     if callbacks := getattr(_current, "callbacks", None):
-        callbacks.post(callback, argument)
+        callbacks.post(context.run, callback, argument)
     else:
         callback(argument)
 

@@ -435,7 +435,7 @@ class Client(AdminMethods):
         record = NewRecord(
             value,
             None if key is None else bytes_of(key, "a key"),
-            tuple(header_pairs(headers)) if headers else (),
+            header_pairs(headers) if headers else (),
         )
         timestamp_ms = record_time(timestamp_ms)
         deadline = Deadline(self._timeout_s)

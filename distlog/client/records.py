@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_message
-from distlog.client.arguments import header_pairs, key_of, value_of
+from distlog.client.arguments import header_pairs, key_of, record_time, value_of
 from distlog.client.values import NULL, GivenHeaders, NewRecord, Record
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
 from distlog.errors.older_nodes import lacks_block_form
@@ -28,6 +28,8 @@ STRUCTURED = ATTRIBUTE_STRUCTURED
 NULLABLE = 2
 # A record of a Kafka batch, with a time of its own.
 TIMED = 3
+# A STRUCTURED record with a key begins with this byte.
+KEY_TAG = b"\x0a"
 HEADER_PAIR = attrgetter("name", "value")
 
 
@@ -36,14 +38,22 @@ def form_of(record: NewRecord, timestamp_ms: int = NO_TIME) -> int:
     value, key, headers = record
     if timestamp_ms != NO_TIME:
         return TIMED
-    if value is NULL or (headers and any(content is NULL for _, content in header_pairs(headers))):
+    if value is NULL or (headers and _has_null(header_pairs(headers))):
         return NULLABLE
     return PLAIN if key is None and not headers else STRUCTURED
 
 
+def _has_null(pairs: Iterable[tuple[str, bytes]]) -> bool:
+    # A loop is three times as fast as `any`.
+    for _, content in pairs:  # noqa: SIM110
+        if content is NULL:
+            return True
+    return False
+
+
 def checked(value: object, key: object = None, headers: GivenHeaders = ()) -> NewRecord:
     """Return an immutable record, with NULL for None.  Raises TypeError and InvalidRequest."""
-    pairs = tuple(header_pairs(headers)) if headers else ()
+    pairs = header_pairs(headers) if headers else ()
     return NewRecord(value_of(value, key), key_of(key), pairs)
 
 
@@ -52,18 +62,45 @@ def encoded(record: NewRecord, form: int, timestamp_ms: int = NO_TIME) -> bytes:
     value, key, headers = record
     if form == PLAIN:
         return value or b""
+    pairs = header_pairs(headers) if headers else ()
     if form == STRUCTURED:
-        return structured(value or b"", key, headers)
-    pairs = [(name, None if each is NULL else each) for name, each in header_pairs(headers)]
-    return loose_record(None if value is NULL else value, key, pairs, timestamp_ms)
+        return structured(value or b"", key, pairs)
+    nullable = [(name, None if each is NULL else each) for name, each in pairs]
+    return loose_record(None if value is NULL else value, key, nullable, timestamp_ms)
 
 
-def structured(value: bytes, key: bytes | None, headers: GivenHeaders) -> bytes:
+def simplest_form(
+    value: object, key: bytes | None, headers: GivenHeaders, timestamp_ms: object
+) -> tuple[bytes, int]:
+    """Return a record with a checked key in its simplest form, and that form.
+
+    Raises TypeError and InvalidRequest.
+    """
+    pairs = header_pairs(headers) if headers else ()
+    # The usual records skip the general checks: there may be half a million in a second.
+    if type(value) is bytes and timestamp_ms is None and not (pairs and _has_null(pairs)):
+        if key is None and not pairs:
+            return value, PLAIN
+        return structured(value, key, pairs), STRUCTURED
+    record = NewRecord(value_of(value, key), key, pairs)
+    time_ms = record_time(timestamp_ms)
+    form = form_of(record, time_ms)
+    return encoded(record, form, time_ms), form
+
+
+def as_nullable(data: bytes, form: int) -> bytes:
+    """Convert a PLAIN or STRUCTURED record to the form NULLABLE."""
+    if form == PLAIN:
+        return loose_record(data, None, (), NO_TIME)
+    record = structured_record(0, data, NO_TIME)
+    return loose_record(record.value, record.key, record.headers, NO_TIME)
+
+
+def structured(value: bytes, key: bytes | None, headers: Iterable[tuple[str, bytes]]) -> bytes:
     """Return a checked record without nulls in the form STRUCTURED."""
     record = log_pb2.Record(value=value, key=key)
-    if headers:
-        for name, content in header_pairs(headers):
-            record.headers.add(name=name, value=content)
+    for name, content in headers:
+        record.headers.add(name=name, value=content)
     data: bytes = record.SerializeToString()
     return data
 

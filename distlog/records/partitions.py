@@ -7,6 +7,7 @@ Topic names contain no colon, so the text is unambiguous.
 
 from __future__ import annotations
 
+import struct
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -55,10 +56,9 @@ def murmur2(data: bytes) -> int:
     size = len(data)
     number = SEED ^ size
     whole = size & ~3
-    for position in range(0, whole, 4):
-        word = int.from_bytes(data[position : position + 4], "little") * MULTIPLIER & MASK
-        word = (word ^ word >> 24) * MULTIPLIER & MASK
-        number = number * MULTIPLIER & MASK ^ word
+    for word in struct.unpack_from(f"<{size >> 2}I", data):
+        mixed = word * MULTIPLIER & MASK
+        number = (number * MULTIPLIER ^ (mixed ^ mixed >> 24) * MULTIPLIER) & MASK
     if whole < size:
         number = (number ^ int.from_bytes(data[whole:], "little")) * MULTIPLIER & MASK
     number = (number ^ number >> 13) * MULTIPLIER & MASK

@@ -72,9 +72,10 @@ INTERNAL = {
         "give_up",
         "hurry",
         "intake",
-        "may_refuse",
         "oldest_serial",
         "pipeline",
+        "take",
+        "take_batch",
         "warn_of_losses",
     },
 }

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+import threading
 from collections.abc import Callable, Generator
+from concurrent.futures._base import FINISHED, PENDING, RUNNING
+from functools import partial
 from typing import Any, TypeVar
 
 from distlog.client.callback_thread import CallbackFuture
@@ -12,6 +16,9 @@ from distlog.client.producing.losses import Receipts
 from distlog.errors import DistlogError
 
 Result = TypeVar("Result")
+
+# `LightFuture` knows the private fields of `Future` up to this version of Python.
+LIGHT_VERSION_MAX = (3, 14)
 
 
 class RecordFuture(asyncio.Future[Result]):
@@ -26,6 +33,10 @@ class RecordFuture(asyncio.Future[Result]):
     def claim(self) -> bool:
         """Tell whether the program still wants the record."""
         return not self.cancelled()
+
+    def settle(self, result: Result) -> None:
+        if not self.done():
+            self.set_result(result)
 
     def fail(self, error: BaseException, receipts: Receipts) -> None:
         for task in tasks_awaiting(self):
@@ -74,9 +85,14 @@ class SyncRecordFuture(CallbackFuture[Result]):
         """Keep the program from cancelling the future; return False if it has done so."""
         return self.running() or self.set_running_or_notify_cancel()
 
+    def settle(self, result: Result) -> None:
+        if not self.done():
+            self.set_result(result)
+
     def fail(self, error: BaseException, receipts: Receipts) -> None:
         self._receipts = receipts
-        self.set_exception(error)
+        # A waiting thread wakes at once, so the producer must first finish noting the failure.
+        asyncio.get_running_loop().call_soon(self.set_exception, error)
 
     def result(self, timeout: float | None = None) -> Result:
         try:
@@ -104,15 +120,55 @@ class SyncRecordFuture(CallbackFuture[Result]):
             self._receipts.note(current_caller())
 
 
-def copy_outcome(
-    target: RecordFuture[Result] | SyncRecordFuture[Result], source: asyncio.Future[Result]
-) -> None:
-    """Copy the outcome of a record to the future of its caller."""
-    if isinstance(target, RecordFuture) and target.cancelled():
-        return
-    error = source.exception()
-    if error is None:
-        target.set_result(source.result())
-    else:
-        assert isinstance(source, _FailedFuture), "only `fail` sets an exception"
-        target.fail(error, source._receipts)
+class LightFuture(SyncRecordFuture[Result]):
+    """A future that gets its condition and its lists only when the program first uses it.
+
+    Most futures are never used, and these parts would cost more than the rest of their records.
+    Each method of `Future` takes the condition first, and so do `wait` and `as_completed`.
+    """
+
+    _exception = None
+
+    def __init__(self, guard: threading.RLock) -> None:
+        # Protects the state until there is a condition.  All futures of a producer share it.
+        self._guard = guard
+        self._own_condition: threading.Condition | None = None
+        self._state = PENDING
+        self._result = None
+
+    @property
+    def _condition(self) -> threading.Condition:  # type: ignore[override]
+        if self._own_condition is None:
+            condition = threading.Condition()
+            with self._guard:
+                if self._own_condition is None:
+                    self._waiters = []
+                    self._done_callbacks: list[Any] = []
+                    self._own_condition = condition
+        return self._own_condition
+
+    def claim(self) -> bool:
+        with self._guard:
+            if self._own_condition is None:
+                self._state = RUNNING
+                return True
+        return super().claim()
+
+    def settle(self, result: Result) -> None:
+        with self._guard:
+            if self._own_condition is None:
+                self._result = result
+                self._state = FINISHED
+                return
+        super().settle(result)
+
+
+def sync_future_maker() -> Callable[[], SyncRecordFuture[Any]]:
+    """Return the function that creates the futures of one `SyncProducer`."""
+    if sys.version_info[:2] > LIGHT_VERSION_MAX:
+        return SyncRecordFuture
+    # Reentrant, because a signal handler may use a future.
+    return partial(LightFuture, threading.RLock())
+
+
+AnyFuture = RecordFuture[Result] | SyncRecordFuture[Result]

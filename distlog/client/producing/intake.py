@@ -14,26 +14,17 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from typing import NamedTuple
 
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.callers import Caller
-from distlog.client.producing.futures import RecordFuture, SyncRecordFuture
-from distlog.client.values import NewRecord
+from distlog.client.producing.futures import AnyFuture
 
 # Callers wait while the intake holds this many bytes.
 INTAKE_SIZE_MAX = 1 << 20
 
-
-class Given(NamedTuple):
-    """The arguments of one call of `produce`, with the future of its offset."""
-
-    record: NewRecord
-    partition: int | None
-    timestamp_ms: int | None
-    offset: RecordFuture[int] | SyncRecordFuture[int]
-
-
+# One call of `produce`: the stored record, its form, its key, the caller's choice of a partition,
+# and the future of its offset.  A named tuple would take ten times as long to create.
+Given = tuple[bytes, int, bytes | None, int | None, AnyFuture[int]]
 # A record with its serial, its cost in bytes and its caller.  A plain value has no future.
 Item = tuple[int, int, Given | bytes, "Caller"]
 
@@ -84,6 +75,7 @@ class Intake:
         """Remove the first record, after a window or a loss has taken over its serial."""
         _, cost, _, _ = self.items.popleft()
         self.size -= cost
+        self._progress.set()
 
     def plain_values(self, caller: Caller) -> Iterator[tuple[bytes, int]]:
         """Yield a caller's plain values at the front with their serials, and then remove each."""

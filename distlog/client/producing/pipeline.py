@@ -319,15 +319,21 @@ class Pipeline:
         except DistlogError as failure:
             self._fail(failure)
 
-    def _acknowledged(self, response: log_pb2.ProduceBatchResponse) -> None:
-        """Count a written block.  Raises PartitionCountChanged if new partitions need a lookup."""
+    def _acknowledged(self, block: PendingBlock, response: log_pb2.ProduceBatchResponse) -> None:
+        """Settle a written block.  Raises PartitionCountChanged if new partitions need a lookup."""
         offset_type = offset_in(response.partition, of_several=self.is_spread)
         if self.first_offset is None:
             self.first_offset = offset_type(response.base_offset)
         self.last_offset = offset_type(response.base_offset + response.record_count - 1)
-        self._backlog.changed()
         if response.duplicate:
             self.duplicate_count += response.record_count
+        # New records may go to added partitions.
+        has_grown = response.partition_count > self.partition_count and self.partition is None
+        if has_grown and not response.has_shards:
+            self._add_partitions((CONTROLLER,) * response.partition_count)
+        # A waiting thread wakes at once, so all counters must be current by now.
+        block.settle(response.base_offset, of_several=response.partition_count > 1)
+        self._backlog.changed()
         if not any(self.windows):
             self.idle.set()
         elif self.only is None:
@@ -335,11 +341,8 @@ class Pipeline:
             now = self._watch.now()
             for sender in self.senders.values():
                 sender.progress_at = now
-        # New records may go to added partitions.
-        if response.partition_count > self.partition_count and self.partition is None:
-            if response.has_shards:
-                raise PartitionCountChanged(self.topic, response.partition_count)
-            self._add_partitions((CONTROLLER,) * response.partition_count)
+        if has_grown and response.has_shards:
+            raise PartitionCountChanged(self.topic, response.partition_count)
 
     def _patience_s(self, error: DistlogError) -> float:
         """Return how long to wait for the answers of other shards after one sender's error."""
@@ -442,20 +445,25 @@ class Pipeline:
     def _may_fail_alone(self, error: RecordTooLarge, sender: Sender) -> bool:
         """Tell whether the refused record is known, and new sequences are safe for the others."""
         refused = sender.window.first_block
-        if self.stops_at_large_record or refused is None:
+        if refused is None or (self.stops_at_large_record and not refused.contents.converted):
             return False
         return refused.largest_size > error.size_max and not self._is_in_doubt
 
     async def _drop_large_records(self, error: RecordTooLarge, sender: Sender) -> None:
-        """Fail the refused record and all that are certainly too large, and keep the others."""
+        """Fail the refused record and all that are certainly too large, and keep the others.
+
+        If the refused block is mixed, nothing fails yet: its values may fit in their own form.
+        """
         assert sender.window.first_block is not None, "a block was refused"
         drop_frames(error)
         size_max = min(error.size_max + FORM_SIZE_MAX, sender.window.first_block.largest_size - 1)
+        is_mixed = bool(sender.window.first_block.contents.converted)
         # The node may still read blocks with the old sequences, so these need a new epoch.
         await self._begin_next_epoch()
         for each in self.senders.values():
+            each.window.unmix()
             for block in each.window.take_all():
-                if block.largest_size <= size_max:
+                if is_mixed or block.largest_size <= size_max:
                     each.window.adopt(block)
                     continue
                 kept, removed = block.contents.split(size_max)
@@ -537,15 +545,25 @@ class Pipeline:
             is_refused = is_never_written and block.partition == blocks[0].partition
             if block.may_be_written and not is_refused:
                 self.in_doubt_count += block.record_count
-                outcome: DistlogError = OutcomeUnknown(cause=str(error))
-            elif self.failure is None or (is_own and index == 0):
-                outcome = copy_of(error)
+                self._fail_records([block.contents], OutcomeUnknown(cause=str(error)), receipts)
+            elif self.failure is None:
+                self._fail_records([block.contents], copy_of(error), receipts)
+            elif is_own and index == 0:
+                # A record with a key must not be told that its key is missing.
+                first, *later = block.contents.unmixed()
+                self._fail_records([first], copy_of(error), receipts)
+                self._fail_records(later, stopped_by(error), receipts)
             else:
-                outcome = stopped_by(error)
-            block.contents.fail(outcome, receipts)
-            if self.failure is not None:
-                self._tracebacks[outcome] = outcome.__traceback__
+                self._fail_records([block.contents], stopped_by(error), receipts)
             self.serials.remove(block.contents.first_serial)
+
+    def _fail_records(
+        self, blocks: Sequence[OpenBlock], error: DistlogError, receipts: Receipts
+    ) -> None:
+        for block in blocks:
+            block.fail(error, receipts)
+        if self.failure is not None:
+            self._tracebacks[error] = error.__traceback__
 
     def _note_lost_blocks(self, blocks: Sequence[OpenBlock], error: DistlogError) -> Receipts:
         records = (pair for each in blocks for pair in zip(each.serials, each.callers, strict=True))

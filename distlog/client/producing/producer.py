@@ -30,17 +30,17 @@ from distlog.client.arguments import (
     check_type,
     header_pairs,
     key_of,
-    optional_number,
     record_time,
     several,
+    whole_number,
 )
 from distlog.client.delays import delayed
 from distlog.client.forks import FORKS
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.backlog import LAST_FLUSH_S, SAME_STOP_S, Backlog
 from distlog.client.producing.callers import Caller, current_caller, tasks_awaiting
-from distlog.client.producing.futures import RecordFuture, SyncRecordFuture, copy_outcome
-from distlog.client.producing.intake import INTAKE_SIZE_MAX, Given, Intake
+from distlog.client.producing.futures import AnyFuture, RecordFuture
+from distlog.client.producing.intake import INTAKE_SIZE_MAX, Intake
 from distlog.client.producing.partitioning import Turns
 from distlog.client.producing.pipeline import FORM_SIZE_MAX, Pipeline, stopped_by
 from distlog.client.producing.sender import Sender
@@ -54,11 +54,9 @@ from distlog.client.records import (
     NULLABLE,
     PLAIN,
     STRUCTURED,
-    checked,
-    encoded,
-    form_of,
+    as_nullable,
+    simplest_form,
     stored_form,
-    structured,
 )
 from distlog.client.stored_errors import copy_of, drop_frames
 from distlog.client.transport.routing import Routing
@@ -164,7 +162,8 @@ class Producer:
             on_stop=self._stopped,
         )
         self._turns = Turns()
-        self._has_nulls = False
+        # The highest form so far.  Only a record of a lower form can need a conversion.
+        self._form_max = PLAIN
         # When `give_up` began, on the loop's clock.
         self._gave_up_at = math.inf
         # Whether the producer itself has cancelled its task.
@@ -277,25 +276,22 @@ class Producer:
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
+        if headers:
+            headers = header_pairs(headers)
         if self._loop.time() >= self._yield_at:
             await self._yield()
-        if self.intake.items:
-            await self._empty_intake()
+        offset: RecordFuture[int] = RecordFuture(loop=self._loop)
         sender = self.pipeline.only
-        if sender is not None and not headers:
-            # Most records need no wait, and so no further coroutine.
-            window = sender.window
-            has_room = window.cost < window.adaptive_limit.size or not window.is_full
-            if has_room and window.next_sequence == sender.noticed_sequence:
-                try:
-                    return self._take(value, key, headers, partition, timestamp_ms)
-                except NEEDS_LOOKUP:
-                    pass
-        try:
-            return await self._produce(value, key, headers, partition, timestamp_ms)
-        except NEEDS_LOOKUP as refusal:
-            self._note_skip(refusal)
-            raise
+        # Most records need no wait, and so no further coroutine.
+        if sender is not None and not self.intake.items and sender.is_ready():
+            try:
+                self._take(value, key, headers, partition, timestamp_ms, offset)
+            except NEEDS_LOOKUP:
+                pass
+            else:
+                return offset
+        await self.take(value, key, headers, partition, timestamp_ms, offset)
+        return offset
 
     def produce_nowait(
         self,
@@ -333,15 +329,17 @@ class Producer:
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
         if headers:
-            headers = _repeatable(headers)
+            headers = header_pairs(headers)
+        offset: RecordFuture[int] = RecordFuture(loop=self._loop)
         if not self.intake.items:
             try:
-                return self._take_nowait(value, key, headers, partition, timestamp_ms)
+                self._take_nowait(value, key, headers, partition, timestamp_ms, offset)
             except NEEDS_LOOKUP:
                 pass
+            else:
+                return offset
         self.check_room()
-        offset: RecordFuture[int] = RecordFuture(loop=self._loop)
-        self.give(checked(value, key, headers), partition, timestamp_ms, offset)
+        self.give(value, key, headers, partition, timestamp_ms, offset)
         return offset
 
     async def produce_many(self, values: Iterable[bytes]) -> None:
@@ -399,7 +397,18 @@ class Producer:
             PartitionNotFound: The topic has no such partition.
             RecordTooLarge: A record exceeds the topic's limit.  The producer goes on.
         """
-        records = tuple(several("records", records))
+        offsets: RecordFuture[range] = RecordFuture(loop=self._loop)
+        await self.take_batch(tuple(several("records", records)), partition, timestamps_ms, offsets)
+        return offsets
+
+    async def take_batch(
+        self,
+        records: Sequence[bytes | NewRecord],
+        partition: int | None,
+        timestamps_ms: Sequence[Instant] | None,
+        offsets: AnyFuture[range],
+    ) -> None:
+        """Do the work of `produce_batch`, with the caller's future."""
         times = []
         if timestamps_ms is not None:
             check_type("timestamps_ms", timestamps_ms, Iterable, "a list of times")
@@ -439,12 +448,10 @@ class Producer:
         sender = self.pipeline.sender_of[partition]
         if not len(sender.window):
             sender.begin()
-        offsets: RecordFuture[range] = RecordFuture(loop=self._loop)
         sender.window.add_batch(
             values, form, offsets, partition, self._next_serial(), current_caller()
         )
         sender.begin_block()
-        return offsets
 
     async def flush(self) -> None:
         """Wait until all records are acknowledged.
@@ -564,23 +571,40 @@ class Producer:
 
     def give(
         self,
-        record: NewRecord,
+        value: bytes | None,
+        key: bytes | None,
+        headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
-        offset: RecordFuture[int] | SyncRecordFuture[int],
-    ) -> None:
-        """Put a checked record into the intake, from any thread."""
+        offset: AnyFuture[int],
+        *,
+        may_wait: bool = False,
+    ) -> bool:
+        """Put a record into the intake, from any thread, and return True.
+
+        Args:
+            may_wait: Return False instead if the record may be refused: `take` then decides.
+        """
+        if key is not None and type(key) is not bytes:
+            key = key_of(key)
+        record, form = simplest_form(value, key, headers, timestamp_ms)
+        size = len(record) + FORM_SIZE_MAX
+        is_unknown = partition is not None and self._is_unknown(partition)
+        needs_lookup = is_unknown or size > self.pipeline.record_size_max
+        if may_wait and needs_lookup:
+            return False
         self.check_working()
-        partition = optional_number("partition", partition)
-        if partition is not None and not self._is_unknown(partition):
-            self._choose(None, partition)
-        time_ms = None if timestamp_ms is None else record_time(timestamp_ms)
-        given = Given(record, partition, time_ms, offset)
-        cost = _size_bound(record) + RECORD_COST
+        if partition is not None:
+            partition = whole_number("partition", partition)
+            if not is_unknown:
+                self._choose(None, partition)
+        given = (record, form, key, partition, offset)
+        cost = size + len(key or b"") + RECORD_COST
         self.intake.add(self._next_serial(), cost, given, current_caller())
         # Another thread may have closed the producer without seeing this record.
         if self.is_closed and offset.cancel():
             self.check_working()
+        return True
 
     def give_many(self, values: Iterator[bytes]) -> bytes | None:
         """Put values into the intake, from any thread.
@@ -600,10 +624,6 @@ class Producer:
         self.check_working()
         return None
 
-    def may_refuse(self, record: NewRecord, partition: int | None) -> bool:
-        """Tell whether `produce` may have to look the topic up, and to refuse a checked record."""
-        return _size_bound(record) > self.pipeline.record_size_max or self._is_unknown(partition)
-
     def check_room(self) -> None:
         """Raise Overloaded if the intake is full."""
         if self.intake.size >= INTAKE_SIZE_MAX:
@@ -615,28 +635,45 @@ class Producer:
             await self.intake.until_taken(self._next_serial())
 
     async def _take_from_intake(self) -> None:
-        """Move the first record of the intake to a window, or fail that record."""
+        """Move the first records of the intake to their windows, until one of them fails."""
         serial, _, given, caller = self.intake.items[0]
         try:
             self._check_running()
             if isinstance(given, bytes):
                 await self._take_many(self.intake.plain_values(caller), caller, self._check_running)
-            elif given.offset.claim():
-                value, key, headers = given.record
-                offset = await self._produce(
-                    value, key, headers, given.partition, given.timestamp_ms, is_from_intake=True
-                )
-                offset.add_done_callback(partial(copy_outcome, given.offset))
-                self.intake.pop()
             else:
-                self.intake.pop()
-                self._backlog.changed()
+                await self._take_given()
         except DistlogError as error:
             self._fail_intake(error, 1)
         except Exception as error:
             self._fail_intake(InvalidRequest("record", str(error)), 1)
         if serial < self._hurried_serial:
             self.pipeline.end_linger()
+
+    async def _take_given(self) -> None:
+        """Move the present records with futures from the front of the intake."""
+        intake = self.intake
+        for _ in range(len(intake.items)):
+            serial, _, given, caller = intake.items[0]
+            if isinstance(given, bytes):
+                return
+            record, form, key, partition, offset = given
+            if not offset.claim():
+                intake.pop()
+                self._backlog.changed()
+                continue
+            sender = self.pipeline.only
+            if sender is None or partition is not None or not sender.is_ready():
+                partition = await self._make_room(key, partition)
+            try:
+                self._add(record, form, key, partition, offset, serial, caller)
+            except RecordTooLarge:
+                await self._look_up()
+                self._add(record, form, key, partition, offset, serial, caller)
+            intake.pop()
+            if serial < self._hurried_serial:
+                # The next record may wait for another shard, so the batching delay must end first.
+                return
 
     def _stopped(self, error: DistlogError) -> None:
         if self.intake.items:
@@ -651,24 +688,40 @@ class Producer:
         number = sum(window.record_count for window in self.pipeline.windows)
         receipts = self.pipeline.note_loss(records, number, self.pipeline.failure or error)
         for _, _, given, _ in items:
-            if isinstance(given, Given) and given.offset.claim():
-                given.offset.fail(copy_of(error), receipts)
+            if not isinstance(given, bytes) and (offset := given[-1]).claim():
+                offset.fail(copy_of(error), receipts)
             self.intake.pop()
         self._backlog.changed()
 
     # --- Taking records ---
 
-    async def _produce(
+    async def take(
         self,
         value: bytes | None,
         key: bytes | None,
         headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
-        *,
-        is_from_intake: bool = False,
-    ) -> asyncio.Future[int]:
-        """Wait for room, and take a record.  A record from the intake must be its first."""
+        offset: AnyFuture[int],
+    ) -> None:
+        """Do the work of `produce`, with checked headers and the caller's future."""
+        if self.intake.items:
+            await self._empty_intake()
+        if self.pipeline.failure is not None:
+            self.check_working()
+        try:
+            partition = await self._make_room(key, partition)
+            try:
+                self._take(value, key, headers, partition, timestamp_ms, offset)
+            except RecordTooLarge:
+                await self._look_up()
+                self._take(value, key, headers, partition, timestamp_ms, offset)
+        except NEEDS_LOOKUP as refusal:
+            self._note_skip(refusal)
+            raise
+
+    async def _make_room(self, key: bytes | None, partition: int | None) -> int | None:
+        """Wait until a record's window takes it.  Return its partition, if that is chosen."""
         if partition is not None and self._is_unknown(partition):
             await self._look_up()
         sender = self.pipeline.only
@@ -682,13 +735,7 @@ class Producer:
             await self._wait_for_room(sender)
         elif sender.window.next_sequence != sender.noticed_sequence:
             await sender.let_send()
-        if headers:
-            headers = _repeatable(headers)
-        try:
-            return self._take(value, key, headers, partition, timestamp_ms, is_from_intake)
-        except RecordTooLarge:
-            await self._look_up()
-        return self._take(value, key, headers, partition, timestamp_ms, is_from_intake)
+        return partition
 
     def _take_nowait(
         self,
@@ -697,7 +744,8 @@ class Producer:
         headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
-    ) -> asyncio.Future[int]:
+        offset: AnyFuture[int],
+    ) -> None:
         sender = self.pipeline.only
         if sender is None:
             partition = self._choose(key_of(key), partition)
@@ -708,7 +756,7 @@ class Producer:
                 queue="bytes of this producer that are not acknowledged",
                 limit=self._limits.memory_size_max,
             )
-        return self._take(value, key, headers, partition, timestamp_ms)
+        self._take(value, key, headers, partition, timestamp_ms, offset)
 
     async def _take_many(
         self, values: Iterable[tuple[bytes, int]], caller: Caller, check: Callable[[], None]
@@ -868,50 +916,57 @@ class Producer:
         headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
-        is_from_intake: bool = False,
-    ) -> asyncio.Future[int]:
-        pipeline = self.pipeline
-        if pipeline.failure is not None or (self.is_closed and not is_from_intake):
+        offset: AnyFuture[int],
+    ) -> None:
+        """Take a record of the running task."""
+        if self.pipeline.failure is not None or self.is_closed:
             self.check_working()
-        if key is not None:
+        if key is not None and type(key) is not bytes:
             key = key_of(key)
+        record, form = simplest_form(value, key, headers, timestamp_ms)
+        caller = asyncio.current_task(self._loop)
+        self._add(record, form, key, partition, offset, self._next_serial(), caller)
+
+    def _add(
+        self,
+        record: bytes,
+        form: int,
+        key: bytes | None,
+        partition: int | None,
+        offset: AnyFuture[int],
+        serial: int,
+        caller: Caller | None,
+    ) -> None:
+        """Put a stored record into its window.  Raises the errors of NEEDS_LOOKUP."""
+        pipeline = self.pipeline
         if partition is not None or pipeline.partition_count > 1:
             partition = self._choose(key, partition)
-        sender = pipeline.only or pipeline.sender_of[partition or 0]
+        partition = partition or 0
+        sender = pipeline.only or pipeline.sender_of[partition]
         window = sender.window
-        # Ordinary values may join an open block that has tombstones.
-        # Otherwise each change between values and tombstones would cut a block.
-        is_joining = self._has_nulls and window.open_form(partition or 0) == NULLABLE
-        if type(value) is bytes and not headers and timestamp_ms is None and not is_joining:
-            # The usual records skip the general checks: there may be half a million in a second.
-            if key is None:
-                record = value
-                form = PLAIN
-            else:
-                record = structured(value, key, ())
-                form = STRUCTURED
-        else:
-            given = checked(value, key, headers)
-            timestamp_ms = record_time(timestamp_ms)
-            form = form_of(given, timestamp_ms)
-            if is_joining and timestamp_ms == NO_TIME:
+        # A record may take the form of the open block.  Otherwise each change would cut a block.
+        is_converted = False
+        if form >= self._form_max:
+            self._form_max = form
+        elif form < NULLABLE:
+            open_form = window.open_form(partition)
+            if open_form == NULLABLE:
+                record = as_nullable(record, form)
                 form = NULLABLE
-            self._has_nulls = self._has_nulls or form == NULLABLE
-            record = encoded(given, form, timestamp_ms)
+            elif open_form == STRUCTURED and form == PLAIN:
+                # Near the topic's limit, a value keeps its smaller form.
+                is_converted = len(record) + FORM_SIZE_MAX <= pipeline.record_size_max
         if len(record) > pipeline.record_size_max:
             self._check_size(len(record), form)
         if window.record_count == window.acknowledged_count:
             sender.begin()
-        caller: Caller | None
-        if is_from_intake:
-            serial, _, _, caller = self.intake.items[0]
+        if is_converted:
+            has_work = window.add_converted(record, offset, partition, serial, caller)
         else:
-            serial = self._next_serial()
-            caller = asyncio.current_task(self._loop)
-        offset: RecordFuture[int] = RecordFuture(loop=self._loop)
-        if window.add(record, form, offset, partition or 0, serial, caller):
+            fails_alone = key is not None and not pipeline.stops_at_large_record
+            has_work = window.add(record, form, offset, partition, serial, caller, fails_alone)
+        if has_work:
             sender.begin_block()
-        return offset
 
     def check_working(self) -> None:
         """Check that the producer takes records.
@@ -1016,21 +1071,6 @@ def _callers_of_flush() -> list[Caller]:
         if code in (Producer.flush.__code__, Producer.close.__code__):
             return list(tasks_awaiting(caller))
     return [caller]
-
-
-def _size_bound(record: NewRecord) -> int:
-    """Return a size that no stored form of a checked record exceeds."""
-    value, key, headers = record
-    size = len(value or b"") + len(key or b"") + FORM_SIZE_MAX
-    if headers:
-        for name, content in header_pairs(headers):
-            size += len(name.encode()) + len(content) + FORM_SIZE_MAX
-    return size
-
-
-def _repeatable(headers: GivenHeaders) -> GivenHeaders:
-    """Return headers that a second attempt to take their record can read again."""
-    return tuple(headers) if isinstance(headers, Iterator) else headers
 
 
 def _keys_of(records: Sequence[bytes | NewRecord]) -> set[bytes | None]:

@@ -22,7 +22,7 @@ from distlog.client.monkey_patches import check_timers
 from distlog.client.producing.backlog import Backlog
 from distlog.client.producing.opening import admit
 from distlog.client.producing.pacing import Pacing, wait_at_most
-from distlog.client.producing.window import Window
+from distlog.client.producing.window import PendingBlock, Window
 from distlog.client.records import refusal_of
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
 from distlog.client.transport.placement import check_owner
@@ -62,7 +62,7 @@ class Sender:
         idle: asyncio.Event,
         backlog: Backlog,
         watch: LoopWatch,
-        on_acknowledged: Callable[[log_pb2.ProduceBatchResponse], None],
+        on_acknowledged: Callable[[PendingBlock, log_pb2.ProduceBatchResponse], None],
         follow_move: Callable[[Sender], Awaitable[bool]],
     ) -> None:
         """Prepare a sender, which needs `use_identity` before `deliver`.
@@ -70,7 +70,7 @@ class Sender:
         Args:
             idle: Cleared when the window gets its first record.
             watch: Its clock measures outages.
-            on_acknowledged: Called for each written block.  Its error ends the stream.
+            on_acknowledged: Settles each written block.  Its error ends the stream.
             follow_move: Called after WrongShard.  Returns False if no move explains that error.
         """
         self.window = window
@@ -150,6 +150,12 @@ class Sender:
         return not (self.window.in_flight_count or self.window.is_in_doubt)
 
     # --- Taking records ---
+
+    def is_ready(self) -> bool:
+        """Tell whether a record needs neither `let_send` nor `wait_for_change`."""
+        window = self.window
+        has_room = window.cost < window.adaptive_limit.size or not window.is_full
+        return has_room and window.next_sequence == self.noticed_sequence
 
     async def let_send(self) -> None:
         """Yield to the event loop once for each block.
@@ -361,6 +367,9 @@ class Sender:
         try:
             while True:
                 self._acknowledge(await stream.read())
+                # The callers of a whole bundle wake first, so that they share the next blocks too.
+                if not stream.has_response:
+                    self._work.set()
         except DistlogError as error:
             return error
 
@@ -405,11 +414,8 @@ class Sender:
         self.progress_at = self._watch.now()
         self._pacing.answered(self._loop.time() - block.cut_at)
         self._is_failing = False
-        block.settle(base_offset, of_several=response.partition_count > 1)
+        self._on_acknowledged(block, response)
         self.changed.set()
-        # Another block may be sent.
-        self._work.set()
-        self._on_acknowledged(response)
         if self._refusal is not None and self.window.is_over:
             raise self._refusal
 

@@ -18,6 +18,9 @@ An epoch has room for a limited number of partitions.  A block for one more part
 all blocks before it are acknowledged, and then goes on in the next epoch.
 When a partition moves, its blocks and its next sequence go to the window of its new shard.
 
+Plain values that follow a key or a header are converted, so that all share a *mixed* block.  That
+must not make a refused record fail more of the earlier ones: see `add` and `add_converted`.
+
 A refused block keeps its place, and the node refuses the blocks behind it in the same partition
 too.  Blocks in other partitions are not affected: the client reads their answers, but sends no
 further block on that stream.
@@ -29,6 +32,7 @@ import math
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
 from numbers import Number
 
 from distlog.api import large_field
@@ -37,13 +41,14 @@ from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import check_type
 from distlog.client.producing.backlog import BlockSerials
 from distlog.client.producing.callers import Caller
-from distlog.client.producing.futures import RecordFuture
+from distlog.client.producing.futures import AnyFuture
 from distlog.client.producing.losses import Receipts
-from distlog.client.records import PLAIN, block_of
+from distlog.client.records import KEY_TAG, PLAIN, STRUCTURED, TIMED, block_of, structured
 from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import PREFIX_SIZE, Block
+from distlog.records.delays import DELAY_HEADER
 from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX
 
 # The server remembers this many blocks of a producer in each partition.
@@ -172,14 +177,16 @@ class OpenBlock:
     # The serial and the caller of each record.
     serials: list[int] = field(default_factory=list)
     callers: list[Caller | None] = field(default_factory=list)
-    # The futures of offsets, each with the index of its record in the block.
-    waiters: list[tuple[int, RecordFuture[int]]] = field(default_factory=list)
+    # The futures of offsets, by the index of their record in the block.
+    waiters: dict[int, AnyFuture[int]] = field(default_factory=dict)
+    # The indexes of the plain values in a mixed block; empty for other blocks.
+    converted: list[int] = field(default_factory=list)
     # The size of the records' frames, in bytes.
     size: int = 0
     # The block's span, which begins with its first record; None if it is not traced.
     span: Span | None = None
     # The future of all offsets, for `produce_batch`.
-    whole: RecordFuture[range] | None = None
+    whole: AnyFuture[range] | None = None
     # When the batching delay began, on the window's clock; None once the block must not linger.
     lingers_since: float | None = None
 
@@ -196,7 +203,7 @@ class OpenBlock:
         """Raise an error in all futures."""
         if self.span is not None:
             self.span.end(error.reason)
-        for future in (self.whole, *(future for _, future in self.waiters)):
+        for future in (self.whole, *self.waiters.values()):
             if future is not None and not future.done():
                 future.fail(error, receipts)
 
@@ -209,18 +216,38 @@ class OpenBlock:
         if self.whole is not None or len(self.records) == 1:
             return kept, [self]
         removed = []
-        futures = dict(self.waiters)
         for index, record in enumerate(self.records):
             block = kept
             if len(record) > size_max:
                 block = OpenBlock(self.form, self.number + index, self.serials[index])
                 removed.append(block)
-            if index in futures:
-                block.waiters.append((len(block.records), futures[index]))
-            block.extend([record], self.serials[index], self.callers[index])
+            self._copy_to(block, index, record)
         owner = kept if kept.records else removed[0]
         owner.span = self.span
         return kept, removed
+
+    def unmixed(self) -> list[OpenBlock]:
+        """Return the records in their own forms, with a new block at each change of the form."""
+        if not self.converted:
+            return [self]
+        blocks = []
+        for is_plain, group in groupby(range(len(self.records)), set(self.converted).__contains__):
+            indexes = list(group)
+            serial = min(self.serials[index] for index in indexes)
+            block = OpenBlock(PLAIN if is_plain else STRUCTURED, self.number + indexes[0], serial)
+            for index in indexes:
+                record = self.records[index]
+                if is_plain:
+                    record = log_pb2.Record.FromString(record).value
+                self._copy_to(block, index, record)
+            blocks.append(block)
+        blocks[0].span = self.span
+        return blocks
+
+    def _copy_to(self, block: OpenBlock, index: int, record: bytes) -> None:
+        if index in self.waiters:
+            block.waiters[len(block.records)] = self.waiters[index]
+        block.extend([record], self.serials[index], self.callers[index])
 
 
 @dataclass(slots=True, eq=False)
@@ -257,13 +284,11 @@ class PendingBlock:
             self.span.note({"distlog.offset": base_offset})
             self.span.end()
         offset_type = offset_in(self.partition, of_several=of_several)
-        for place, future in self.contents.waiters:
-            if not future.done():
-                offset = base_offset + place
-                future.set_result(offset if offset_type is int else offset_type(offset))
-        whole = self.contents.whole
-        if whole is not None and not whole.done():
-            whole.set_result(range(base_offset, base_offset + self.record_count))
+        for place, future in self.contents.waiters.items():
+            offset = base_offset + place
+            future.settle(offset if offset_type is int else offset_type(offset))
+        if self.contents.whole is not None:
+            self.contents.whole.settle(range(base_offset, base_offset + self.record_count))
 
 
 class Window:
@@ -312,6 +337,8 @@ class Window:
         self._blocks: deque[PendingBlock] = deque()
         # By partition, the oldest first.
         self._open: dict[int, OpenBlock] = {}
+        # The partitions whose open block is mixed.
+        self._mixed: set[int] = set()
         # The next sequence, by partition.
         self._sequences: Counter[int] = Counter()
         # The partitions to which a block was sent in this epoch.
@@ -367,21 +394,31 @@ class Window:
         self,
         record: bytes,
         form: int = 0,
-        waiter: RecordFuture[int] | None = None,
+        waiter: AnyFuture[int] | None = None,
         partition: int = 0,
         serial: int = 0,
         caller: Caller | None = None,
+        fails_alone: bool = False,
     ) -> bool:
         """Add a record in its stored form.
 
         Return whether this began or cut a block, so that the producer must look for work.
+
+        Args:
+            fails_alone: Neither the record's size nor a missing key can stop the producer.
         """
         size = len(record) + PREFIX_SIZE
-        if size > ALONE_SIZE_MIN:
-            # Send all earlier records first, in case the node refuses this record as too large.
-            self.cut()
-        block = self._open.get(partition)
         is_new = False
+        # Earlier records go first if this record's refusal could take them along.
+        if size > ALONE_SIZE_MIN:
+            if not fails_alone or _has_time(record, form):
+                self.cut()
+            elif partition in self._open:
+                self._cut(partition)
+        elif self._mixed and _has_time(record, form):
+            self._cut_mixed()
+            is_new = True
+        block = self._open.get(partition)
         batch_size = self.adaptive_limit.batch_size
         if block is None or block.form != form or block.size + size > batch_size:
             block = self._begin_block(partition, form, serial)
@@ -392,7 +429,7 @@ class Window:
             self._serials.remove(block.first_serial)
             block.first_serial = serial
         if waiter is not None:
-            block.waiters.append((len(block.records), waiter))
+            block.waiters[len(block.records)] = waiter
         block.records.append(record)
         block.serials.append(serial)
         block.callers.append(caller)
@@ -407,6 +444,28 @@ class Window:
             self._cut(partition)
             return True
         return is_new
+
+    def add_converted(
+        self,
+        value: bytes,
+        waiter: AnyFuture[int] | None,
+        partition: int,
+        serial: int,
+        caller: Caller | None,
+    ) -> bool:
+        """Like `add`, for a plain value whose partition has an open STRUCTURED block."""
+        block = self._open[partition]
+        room = min(ALONE_SIZE_MIN, self.adaptive_limit.batch_size - block.size) - PREFIX_SIZE
+        record = structured(value, None, ()) if len(value) < room else None
+        if record is None or len(record) > room or _has_time(record, STRUCTURED):
+            return self.add(value, PLAIN, waiter, partition, serial, caller)
+        # A compacted topic refuses the value's block, and must still get the records before it.
+        is_new = not block.converted and all(data.startswith(KEY_TAG) for data in block.records)
+        if is_new:
+            block = self._begin_block(partition, STRUCTURED, serial)
+        block.converted.append(len(block.records))
+        self._mixed.add(partition)
+        return self.add(record, STRUCTURED, waiter, partition, serial, caller) or is_new
 
     def fill(
         self,
@@ -450,12 +509,13 @@ class Window:
         self,
         records: Sequence[bytes],
         form: int,
-        waiter: RecordFuture[range],
+        waiter: AnyFuture[range],
         partition: int = 0,
         serial: int = 0,
         caller: Caller | None = None,
     ) -> None:
         """Add records as one block, regardless of the limits for blocks."""
+        self._cut_mixed()
         block = self._begin_block(partition, form, serial)
         block.extend(records, serial, caller)
         block.whole = waiter
@@ -508,6 +568,10 @@ class Window:
             self._cut(partition)
         return bool(partitions)
 
+    def _cut_mixed(self) -> None:
+        for partition in tuple(self._mixed):
+            self._cut(partition)
+
     def _cut_older_than(self, number: int) -> None:
         while self._open:
             partition, oldest = next(iter(self._open.items()))
@@ -517,6 +581,7 @@ class Window:
 
     def _cut(self, partition: int) -> None:
         opened = self._open.pop(partition)
+        self._mixed.discard(partition)
         block = self._pack(block_of(opened.records, opened.form))
         cost = opened.size + RECORD_COST * len(opened.records)
         span = opened.span
@@ -693,6 +758,16 @@ class Window:
         self.cost += block.cost
         self.record_count += block.record_count
 
+    def unmix(self) -> None:
+        """Give the records of mixed blocks their own forms again.  `begin_anew` must follow."""
+        for block in self.take_all():
+            if not block.contents.converted:
+                self.adopt(block)
+                continue
+            for part in block.contents.unmixed():
+                self._serials.add(part.first_serial)
+                self.add_block(part, block.partition)
+
     def hand_over(self, partition: int, target: Window) -> None:
         """Give a partition's blocks, unchanged, to another window with the same identity."""
         assert not self.in_flight_count, "its stream is gone before a partition leaves"
@@ -742,3 +817,8 @@ class Window:
         self._blocks.clear()
         self.cost = 0
         return blocks
+
+
+def _has_time(record: bytes, form: int) -> bool:
+    """Tell whether a stored record may have a time or a delay, which the leader can refuse."""
+    return form == TIMED or (form != PLAIN and DELAY_HEADER in record)

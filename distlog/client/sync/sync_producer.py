@@ -7,17 +7,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from distlog.client.arguments import (
     Duration,
     Instant,
+    header_pairs,
     optional_number,
     several,
 )
@@ -29,14 +29,12 @@ from distlog.client.callback_thread import (
 from distlog.client.delays import delayed
 from distlog.client.loop_thread import LoopThread
 from distlog.client.producing.callers import current_caller
-from distlog.client.producing.futures import SyncRecordFuture, copy_outcome
+from distlog.client.producing.futures import sync_future_maker
 from distlog.client.producing.intake import INTAKE_SIZE_MAX
 from distlog.client.producing.producer import Producer, call_for, is_orderly
 from distlog.client.records import checked
 from distlog.client.values import GivenHeaders, NewRecord
 from distlog.errors import DistlogError, Overloaded
-
-Result = TypeVar("Result", int, range)
 
 
 class SyncProducer:
@@ -56,6 +54,7 @@ class SyncProducer:
         self._thread = thread
         self._callbacks = callbacks
         self._producer = producer
+        self._new_future = sync_future_maker()
         authors = producer._backlog.authors
         producer.pipeline.openers = authors.with_waiting(authors.current())
 
@@ -163,20 +162,20 @@ class SyncProducer:
             headers = delayed(headers, delay_s, deliver_at_ms)
         if self._callbacks.is_full:
             self._wait_for_callbacks(FLUSH_PATIENCE_S)
+        if headers:
+            headers = header_pairs(headers)
         producer = self._producer
+        offset = self._new_future()
+        if producer.intake.size < INTAKE_SIZE_MAX and producer.give(
+            value, key, headers, partition, timestamp_ms, offset, may_wait=True
+        ):
+            return offset
         # A copy, because the caller may change its arguments before the event loop reads them.
         record = checked(value, key, headers)
-        if producer.intake.size < INTAKE_SIZE_MAX and not producer.may_refuse(record, partition):
-            return self._give(record, partition, timestamp_ms)
-        take = partial(
-            producer.produce,
-            record.value,
-            key=record.key,
-            headers=record.headers,
-            partition=optional_number("partition", partition),
-            timestamp_ms=timestamp_ms,
-        )
-        return self._take(take)
+        partition = optional_number("partition", partition)
+        offset.claim()
+        self._run(partial(producer.take, *record, partition, timestamp_ms, offset))
+        return offset
 
     def produce_nowait(
         self,
@@ -216,7 +215,9 @@ class SyncProducer:
         if self._callbacks.is_full:
             self._wait_for_callbacks(0)
         self._producer.check_room()
-        return self._give(checked(value, key, headers), partition, timestamp_ms)
+        offset = self._new_future()
+        self._producer.give(value, key, headers, partition, timestamp_ms, offset)
+        return offset
 
     def produce_many(self, values: Iterable[bytes]) -> None:
         """Take records without keys and headers, in order.  Waits while the memory is full.
@@ -267,13 +268,11 @@ class SyncProducer:
             RecordTooLarge: A record exceeds the topic's limit.  The producer goes on.
         """
         # The program's iterator runs in this thread, because it may block or use the client.
-        take = partial(
-            self._producer.produce_batch,
-            tuple(several("records", records)),
-            partition=partition,
-            timestamps_ms=timestamps_ms,
-        )
-        return self._take(take)
+        records = tuple(several("records", records))
+        offsets = self._new_future()
+        offsets.claim()
+        self._run(partial(self._producer.take_batch, records, partition, timestamps_ms, offsets))
+        return offsets
 
     def flush(self) -> None:
         """Wait until all records are acknowledged.
@@ -313,25 +312,6 @@ class SyncProducer:
             self.close()
         else:
             self._finish(self._producer.give_up)
-
-    def _give(
-        self, record: NewRecord, partition: int | None, timestamp_ms: Instant | None
-    ) -> Future[int]:
-        offset: SyncRecordFuture[int] = SyncRecordFuture()
-        self._producer.give(record, partition, timestamp_ms, offset)
-        return offset
-
-    def _take(self, take: Callable[[], Awaitable[asyncio.Future[Result]]]) -> Future[Result]:
-        """Call a method of the async producer, and return its future for any thread."""
-        future: SyncRecordFuture[Result] = SyncRecordFuture()
-        future.set_running_or_notify_cancel()
-
-        async def run() -> None:
-            taken = await take()
-            taken.add_done_callback(partial(copy_outcome, future))
-
-        self._run(run)
-        return future
 
     def _run(self, call: Callable[[], Awaitable[None]]) -> None:
         self._thread.run(call_for(current_caller(), self._producer, call))

@@ -17,6 +17,7 @@
       log_service       the service log.v1.Log
         produce         Produce, ProduceStream and ProduceBatch
         blocks          checks the records of writes
+        bundles         splits and joins the messages of ProduceBatch
         stream_budget   limits the memory for writes
         large_records   makes unary calls with large records wait for that memory
         consume         Consume, ConsumeStream, ConsumeRecords and ConsumeBatch

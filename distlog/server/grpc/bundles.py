@@ -58,7 +58,8 @@ def joined(
 
 def _message_of(bundle: Bundle) -> log_pb2.ProduceBatchResponse:
     if len(bundle.parts) == 1:
-        return log_pb2.ProduceBatchResponse.FromString(bundle.parts[0])
+        alone: log_pb2.ProduceBatchResponse = parse(log_pb2.ProduceBatchResponse, bundle.parts[0])
+        return alone
     return log_pb2.ProduceBatchResponse(bundle=bundle.parts)
 
 

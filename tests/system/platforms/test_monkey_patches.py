@@ -144,3 +144,14 @@ for opened in (distlog.SyncClient(sys.argv[1]), distlog.open(sys.argv[3])):
 """
     arguments = (distlog.address, distlog.topic, str(tmp_path))
     assert run_with_gevent("thread=False", program, *arguments) == ["0", "0"]
+
+
+def test_greenlets_wait_for_futures(tmp_path: Path) -> None:
+    program = """
+import concurrent.futures, gevent
+with distlog.open(sys.argv[1]) as log, log.producer(linger_s=0.05) as producer:
+    futures = [producer.produce(b"one") for _ in range(2)]
+    waiting = [gevent.spawn(future.result) for future in futures * 2]
+    print(len(concurrent.futures.wait(futures).done), *(each.get() for each in waiting))
+"""
+    assert run_with_gevent("", program, str(tmp_path)) == ["2 0 1 0 1"]

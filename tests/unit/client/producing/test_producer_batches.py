@@ -97,7 +97,7 @@ async def test_full_memory_ends_linger() -> None:
         assert cluster.log == numbered(2)
 
 
-async def test_keyed_and_plain_records_split_blocks() -> None:
+async def test_plain_value_joins_structured_block() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         async with await open_producer(client) as producer:
             producer.produce_nowait(b"0")
@@ -105,7 +105,7 @@ async def test_keyed_and_plain_records_split_blocks() -> None:
             producer.produce_nowait(b"2", key=b"k")
             producer.produce_nowait(b"3", headers=(("h", b"v"),))
             producer.produce_nowait(b"4")
-        assert cluster.block_sizes == [2, 2, 1]
+        assert cluster.block_sizes == [2, 3]
         async with client.consume(end=5) as consumer:
             found = [(each.value, each.key, each.headers) async for each in consumer]
         assert found == [

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client.producing.futures import RecordFuture
 from distlog.client.producing.window import (
     ALONE_SIZE_MIN,
     IN_FLIGHT_COUNT_MAX,
@@ -187,7 +188,7 @@ def test_a_large_record_has_a_block_of_its_own() -> None:
 def test_batch_stays_one_block_and_in_order() -> None:
     window = window_of(1, record_count_max=2)
     loop = asyncio.new_event_loop()
-    window.add_batch([b"b"] * 5, 0, loop.create_future())
+    window.add_batch([b"b"] * 5, 0, RecordFuture(loop=loop))
     window.add(b"c")
     loop.close()
     assert [records_of(block)[0] for block in window.take_all()] == [b"0", b"b", b"c"]
@@ -217,13 +218,13 @@ def test_partial_block_is_cut_if_few_in_flight() -> None:
 
 def test_waiters_get_offset_of_each_record(loop: asyncio.AbstractEventLoop) -> None:
     window = window_of(record_count_max=100)
-    futures = [loop.create_future() for _ in range(2)]
+    futures = [RecordFuture(loop=loop) for _ in range(2)]
     window.add(b"nobody waits")
     window.add(b"1", 0, futures[0])
     window.add(b"2", 0, futures[1])
     futures[1].cancel()
     window.cut()
-    whole: asyncio.Future[range] = loop.create_future()
+    whole: asyncio.Future[range] = RecordFuture(loop=loop)
     window.add_batch([b"3", b"4"], 0, whole)
     take_all_that_fit(window)
     window.take_answered().settle(70)
