@@ -101,7 +101,7 @@ def decode_row(data: bytes) -> BatchRow | None:
     fields = ROW.unpack(data)
     if fields[11] != crc32c_of_bytes(data[:_CHECKED_SIZE]) or not fields[2]:
         return None
-    return BatchRow._make(fields[:11])
+    return tuple.__new__(BatchRow, fields[:11])
 
 
 class BatchTable:

@@ -34,9 +34,10 @@ class StoredFrame(NamedTuple):
     end_position: int
 
 
-@dataclass(frozen=True, slots=True)
+# Not frozen: that would take a third of the time to read a small batch.
+@dataclass(slots=True)
 class StoredBatch:
-    """One batch.
+    """One batch, which never changes.
 
     `frames` are its bytes in the store, prefixes included, and `data_crc32c` covers them.
     """

@@ -283,10 +283,13 @@ def records_from(stored: StoredRecords, offset: int, size_max: int) -> ReadRecor
     for first, end, start, stop in kafka_batches(stored):
         if end > offset and size < size_max:
             unpacked = _unpacked(bytes(stored.frames[start:stop]))
-            records += dropwhile(lambda record: record.offset < offset, _records(unpacked, first))
+            found = _records(unpacked, first)
+            if first < offset:
+                found = dropwhile(lambda record: record.offset < offset, found)
+            records += found
             size = size + len(unpacked.data)
             next_offset = end
-    return ReadRecords(records, size, next_offset)
+    return tuple.__new__(ReadRecords, (records, size, next_offset))
 
 
 def records_if(
@@ -436,7 +439,8 @@ def _unpacked(batch: bytes) -> _Unpacked:
         raise BatchMalformed(f"{len(data) - position} bytes cannot hold {record_count} records")
     first_timestamp = _first_timestamp(header)
     has_append_time = bool(header[ATTRIBUTES] & LOG_APPEND_TIME)
-    return _Unpacked(data, position, record_count, offset_count, first_timestamp, has_append_time)
+    fields = data, position, record_count, offset_count, first_timestamp, has_append_time
+    return tuple.__new__(_Unpacked, fields)
 
 
 def _records(unpacked: _Unpacked, base_offset: int) -> Iterable[KafkaRecord]:

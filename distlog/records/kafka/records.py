@@ -134,15 +134,21 @@ def _read_record(
         headers.append((name.decode(), content))
     if position != end:
         raise _Malformed(f"its size is {size}, and its fields have {position - start} bytes")
-    record = KafkaRecord(base_offset + offset, value, key, tuple(headers), first_timestamp + delta)
-    return record, end
+    fields = base_offset + offset, value, key, tuple(headers), first_timestamp + delta
+    return tuple.__new__(KafkaRecord, fields), end
 
 
 def _bytes(data: bytes, position: int, end: int) -> tuple[bytes | None, int]:
     """Return the bytes that follow the size at `position`, and their end."""
-    if data[position] == NULL:
+    octet = data[position]
+    if octet == NULL:
         return None, position + 1
-    size, position = _varint(data, position)
+    if octet & 0x81:
+        size, position = _varint(data, position)
+    else:
+        # The size has one byte, and is not negative.
+        size = octet >> 1
+        position += 1
     if not 0 <= size <= end - position:
         raise _Malformed(f"a field of {size} bytes, and the record has {end - position} more")
     return data[position : position + size], position + size
@@ -155,6 +161,9 @@ def _varint(data: bytes | memoryview, position: int, groups: int = SIZE_GROUPS) 
     if octet < 128:
         return (octet >> 1) ^ -(octet & 1), position
     number = octet & 127
+    if data[position] < 128:
+        number |= data[position] << 7
+        return (number >> 1) ^ -(number & 1), position + 1
     shift = 7
     while octet > 127:
         if shift == 7 * groups:
