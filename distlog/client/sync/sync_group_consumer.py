@@ -198,8 +198,10 @@ class SyncGroupConsumer:
 
     def _wait_for(self, records: Callable[[], Coroutine[Any, Any, Result]]) -> Result | None:
         """Run a wait of the session; return None if the consumer or its client is closed."""
+        # A wait that watches for callbacks takes two more tasks, and a second change of threads.
+        run = self._run if self._callbacks.are_given else self._thread.run
         try:
-            return None if self.is_closed else self._run(records())
+            return None if self.is_closed else run(records())
         except KeyboardInterrupt:
             if not (self._is_in_block or self._thread.is_ended):
                 self._session.note_loop_end()
@@ -301,6 +303,8 @@ class Callbacks:
     def __init__(self) -> None:
         self.waiting: deque[tuple[OnChange, frozenset[TopicPartition], asyncio.Future[None]]]
         self.waiting = deque()
+        # Whether the program has given any callback.
+        self.are_given = False
         self._called = asyncio.Event()
 
     def wrap(self, options: dict[str, Any]) -> dict[str, Any]:
@@ -308,6 +312,7 @@ class Callbacks:
         wrapped = dict(options)
         for name in ("on_assigned", "on_revoked"):
             if callable(options.get(name)):
+                self.are_given = True
                 wrapped[name] = partial(self._hand_over, options[name])
         return wrapped
 
