@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from itertools import accumulate, pairwise, repeat
 from operator import attrgetter
@@ -64,7 +64,7 @@ class Batch:
         timestamp_ms: When the leader appended the records, in milliseconds since the Unix epoch.
         data_crc32c: The checksum of `frames`.
         frames: For each record, or each Kafka record batch: [8-byte little-endian length][data], as
-            on disk.  A view of the received message.
+            on disk.
         wanted: The offsets of the batch that the consumer asked for.  A consumer's first batch may
             begin before its start, and its last batch may go beyond its end.
         partition: The number of the partition.
@@ -117,9 +117,11 @@ class Batch:
         """
         if not self.attributes & ATTRIBUTE_KAFKA:
             return not self.wanted
-        with self._refusals():
+        try:
             if not is_gap(self, self.wanted):
                 return False
+        except BatchRefused as error:
+            raise self._unreadable(error) from None
         # `values` raises if the frames do not cover the offsets, so no reader skips lost records.
         return not self.values()
 
@@ -129,8 +131,10 @@ class Batch:
         Raises:
             AnswerInvalid: The frames are malformed.
         """
-        with self._refusals():
+        try:
             return self._read_kafka(lambda record: record.offset) if has_gaps(self) else self.wanted
+        except BatchRefused as error:
+            raise self._unreadable(error) from None
 
     def values(self) -> list[bytes]:
         """Return the values of the requested records.
@@ -152,8 +156,10 @@ class Batch:
         """
         offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
         if self.attributes & ATTRIBUTE_KAFKA:
-            with self._refusals():
+            try:
                 return iter(_from_kafka(records_of(self, self.wanted), offset_type))
+            except BatchRefused as error:
+                raise self._unreadable(error) from None
         data = self._data()
         offsets = self.wanted if offset_type is int else map(offset_type, self.wanted)
         if self.attributes & ATTRIBUTE_STRUCTURED:
@@ -188,19 +194,15 @@ class Batch:
 
     def _read_kafka(self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
         """Apply `form` to all requested records at once, so that a malformed batch fails early."""
-        with self._refusals():
+        try:
             # Keep no list of KafkaRecords: collecting their garbage would take longer than all the
             # other work.
             return [form(record) for record in records_of(self, self.wanted)]
-
-    @contextmanager
-    def _refusals(self) -> Iterator[None]:
-        """Raise AnswerInvalid for a malformed Kafka batch."""
-        try:
-            yield
         except BatchRefused as error:
-            problem = f"sent a Kafka batch that no client reads ({error})"
-            raise AnswerInvalid(self.source, problem) from None
+            raise self._unreadable(error) from None
+
+    def _unreadable(self, error: BatchRefused) -> AnswerInvalid:
+        return AnswerInvalid(self.source, f"sent a Kafka batch that no client reads ({error})")
 
     def _data(self) -> list[bytes]:
         try:
@@ -266,6 +268,11 @@ class Run:
         """Return the stored batch that has a requested offset, with `wanted` beginning there."""
         row = self.rows[self._row_number(offset)]
         return self._stored(row, offset)
+
+    @property
+    def last(self) -> Batch:
+        """The last stored batch with requested offsets."""
+        return self._stored(self.rows[self._row_number(self.wanted.stop - 1)], self.wanted.start)
 
     def split(self) -> Iterator[Batch]:
         """Return the requested batches, as if each had come in a response of its own."""

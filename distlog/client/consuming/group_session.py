@@ -37,7 +37,7 @@ from functools import partial
 from itertools import islice, pairwise
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.batches import Batch, PartitionCount
+from distlog.client.batches import Batch, PartitionCount, Received, Run
 from distlog.client.callback_thread import is_main_thread
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
@@ -120,7 +120,7 @@ class HeldPartition:
     # The committed offset.
     committed: int | None
     # Reads the next batch.
-    task: asyncio.Task[Batch | PartitionCount | None] | None = None
+    task: asyncio.Task[Received | PartitionCount | None] | None = None
     # Identifies the last batch; see `_fingerprint`.
     fingerprint: tuple[int, int, int] | None = None
     state: PartitionState = ASSIGNED
@@ -136,10 +136,10 @@ class HeldPartition:
 
 @dataclass(slots=True, eq=False)
 class CurrentBatch:
-    """The batch that the program takes records from."""
+    """The batch or the run that the program takes records from."""
 
     held: HeldPartition
-    batch: Batch
+    batch: Received
     # The offset after the last record that the program took.
     # The records from `held.position` up to this offset are in progress.
     taken: int
@@ -147,7 +147,10 @@ class CurrentBatch:
     is_in_loop: bool = False
     # The records from `taken` on; NO_RECORDS until they are decoded.
     records: Iterator[Record] = NO_RECORDS
-    # The offsets of all records of the batch; empty until the batch is returned in parts.
+    # The end of the offsets that `records` covers.  A run may be decoded in several parts.
+    decoded_end: int = 0
+    # The stored batch that is returned in parts, and the offsets of its records.
+    divided: Batch | None = None
     offsets: Sequence[int] = ()
 
     @property
@@ -155,22 +158,23 @@ class CurrentBatch:
         return self.taken != self.held.position
 
     def next_part(self, record_count_max: int | None) -> Batch:
-        """Return the batch from `taken` on, with at most `record_count_max` records."""
-        stop = self.batch.wanted.stop
-        if record_count_max is not None and stop - self.taken > record_count_max:
-            if not self.offsets:
-                self.offsets = self.batch.offsets()
-            end = bisect_left(self.offsets, self.taken) + record_count_max
-            if end < len(self.offsets):
-                stop = self.offsets[end]
-        return replace(self.batch, wanted=range(self.taken, stop))
+        """Return the stored batch from `taken` on, with at most `record_count_max` records."""
+        if self.divided is None or self.taken not in self.divided.wanted:
+            stored = self.batch.from_offset(self.taken)
+            if record_count_max is None or len(stored.wanted) <= record_count_max:
+                return stored
+            self.offsets = stored.offsets()
+            self.divided = stored
+        end = bisect_left(self.offsets, self.taken) + (record_count_max or len(self.offsets))
+        stop = self.offsets[end] if end < len(self.offsets) else self.divided.wanted.stop
+        return replace(self.divided, wanted=range(self.taken, stop))
 
     def take_records(self, count_max: int) -> list[Record]:
         """Return the next records, and move the partition's position past them."""
-        if self.records is NO_RECORDS:
-            self.records = self.batch.from_offset(self.taken).records()
+        if self.records is NO_RECORDS or self.taken == self.decoded_end:
+            self.records, self.decoded_end = self.batch.decode_from(self.taken)
         records = list(islice(self.records, count_max))
-        self.taken = records[-1].offset + 1 if len(records) == count_max else self.batch.wanted.stop
+        self.taken = records[-1].offset + 1 if len(records) == count_max else self.decoded_end
         self.held.position = self.taken
         return records
 
@@ -489,12 +493,12 @@ class GroupSession:
         if record is None:
             if taken >= current.batch.wanted.stop:
                 return None
-            records = current.batch.from_offset(taken).records()
+            records, current.decoded_end = current.batch.decode_from(taken)
             record = next(records, None)
             if record is None:
-                # The batch ends with a gap.
-                held.position = current.batch.wanted.stop
-                current.taken = current.batch.wanted.stop
+                # These offsets are a gap.
+                held.position = current.decoded_end
+                current.taken = current.decoded_end
                 return None
         current.taken = record.offset + 1
         current.is_in_loop = is_in_loop
@@ -513,13 +517,15 @@ class GroupSession:
         if self._collected is not None or self._is_stopped or self._has_new_losses:
             return None
         part = current.next_part(record_count_max)
-        if part.is_gap:
+        current.records = NO_RECORDS
+        while part.is_gap:
             current.held.position = part.wanted.stop
             current.taken = part.wanted.stop
-            return None
+            if current.taken == current.batch.wanted.stop:
+                return None
+            part = current.next_part(record_count_max)
         # Leaving out gaps takes a decoding, which a consumer without producers can spare.
         offsets = part.offsets() if self._backlog.producers else part.wanted
-        current.records = NO_RECORDS
         current.taken = part.wanted.stop
         current.is_in_loop = is_in_loop
         self._inputs.input.record_count = len(offsets)
@@ -957,7 +963,9 @@ class GroupSession:
             # If the program continues after the error, the reader tries again.
             self._read_next(held)
             raise
-        first_offset = batch.wanted.start if isinstance(batch, Batch) else held.reader.next_offset
+        first_offset = (
+            batch.wanted.start if isinstance(batch, Received) else held.reader.next_offset
+        )
         if held.position is None and first_offset:
             # No warning: this is the usual start of a new group in a topic with retention.
             logger.info(
@@ -968,9 +976,9 @@ class GroupSession:
                 held.partition.partition,
                 first_offset,
             )
-        if isinstance(batch, Batch):
+        if isinstance(batch, Received):
             held.position = batch.wanted.start
-            held.fingerprint = _fingerprint(batch)
+            held.fingerprint = _fingerprint(batch.last if isinstance(batch, Run) else batch)
             batch = replace(batch, topic=held.partition.topic)
             self._current = CurrentBatch(held, batch, batch.wanted.start)
             if self._in_transaction is not None and held not in self._in_transaction:
@@ -1282,7 +1290,9 @@ class GroupSession:
         with contextlib.closing(reader), contextlib.suppress(DistlogError, TimeoutError):
             async with asyncio.timeout(self._read_settings.record_timeout_s):
                 batch = await reader.next()
-            if isinstance(batch, Batch) and _fingerprint(batch) == lost.fingerprint:
+            if not isinstance(batch, Received):
+                return
+            if _fingerprint(batch.from_offset(last_batch_offset)) == lost.fingerprint:
                 held.fingerprint = lost.fingerprint
                 held.pending = lost.pending
                 self._move(held, lost.position)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.throttle import Throttle
-from distlog.client.batches import Batch, PartitionCount
+from distlog.client.batches import PartitionCount, Received
 from distlog.client.loop_watch import LoopWatch
 from distlog.client.transport.attempts import READ_ELSEWHERE, Deadline
 from distlog.client.transport.placement import (
@@ -90,7 +90,7 @@ class ReadSettings:
 
 
 class PartitionReader:
-    """Returns the batches of one partition, one at a time."""
+    """Returns the batches of one partition, alone or in runs."""
 
     def __init__(
         self,
@@ -137,6 +137,7 @@ class PartitionReader:
             counts_partitions=counts_partitions,
             topic_id=settings.topic_id,
             wants_throttle_notes=True,
+            wants_runs=True,
         )
         self._stream: BatchStream | None = None
         self._grace = BatchGrace(SIGN_TIMEOUT_S)
@@ -155,7 +156,7 @@ class PartitionReader:
         # When a node last said that a quota holds records back, on the loop's clock.
         self.held_back_at = float("-inf")
 
-    async def next(self) -> Batch | PartitionCount | None:
+    async def next(self) -> Received | PartitionCount | None:
         """Wait for the next batch, or for a new number of partitions, and return it.
 
         Returns None at the end.
@@ -167,7 +168,7 @@ class PartitionReader:
         finally:
             self._watch.end()
 
-    async def _next(self) -> Batch | PartitionCount | None:
+    async def _next(self) -> Received | PartitionCount | None:
         while not self.is_at_end:
             try:
                 if self._stream is None:
@@ -183,7 +184,7 @@ class PartitionReader:
                 continue
             self._failing_since = None
             self._redirected_by = None
-            if isinstance(found, Batch):
+            if isinstance(found, Received):
                 self.next_offset = found.wanted.stop
                 self._follows_trim = False
             return found

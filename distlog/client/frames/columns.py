@@ -1,7 +1,7 @@
 """Builds Arrow tables of raw records from batches of every format.
 
 NumPy finds where the keys, values and headers of a large batch lie, and Arrow copies them out.
-Small and unusual batches are decoded by `Batch.records`, which also reports malformed records.
+Small and unusual batches are decoded by `decode_from`, which also reports malformed records.
 """
 
 from __future__ import annotations
@@ -105,7 +105,11 @@ class TableBuilder:
     def _collect(self, part: Received, offset: int) -> int:
         """Collect some records from `offset` on, and return the end of their offsets."""
         piece = None
-        if isinstance(part, Batch) and part.record_count >= COLUMNS_COUNT_MIN:
+        if isinstance(part, Run):
+            # The table ends with the stored batch that completes its count.
+            last = min(offset + self._full_count - self._count, part.wanted.stop) - 1
+            part = replace(part, wanted=range(offset, part.from_offset(last).wanted.stop))
+        elif part.record_count >= COLUMNS_COUNT_MIN:
             with suppress(Malformed, BatchRefused):
                 piece = _kafka(part) if part.attributes & ATTRIBUTE_KAFKA else _native(part)
         if piece is None:

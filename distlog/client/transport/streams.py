@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from distlog.api.bundles import BUNDLE_SIZE_MAX, Bundle
 from distlog.api.log.v1 import log_pb2
-from distlog.client.batches import Batch, PartitionCount, batch_of
+from distlog.client.batches import PartitionCount, Received, batch_of
 from distlog.client.stored_errors import copy_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
@@ -305,8 +305,9 @@ class BatchStream:
         self._due_offset = end or 0
         self._prefetch_size = prefetch_size
         self._silence_max_s = silence_max_s
-        self._batches: deque[Batch | PartitionCount] = deque()
-        # The size of the frames in `_batches`, in bytes.
+        # Each response that has arrived, with its size.
+        self._batches: deque[tuple[Received | PartitionCount, int]] = deque()
+        # The sum of these sizes, in bytes.
         self._size = 0
         # Why the stream ended; None while it is open.
         self._failure: BaseException | None = None
@@ -342,7 +343,7 @@ class BatchStream:
             node.readers[self._call] = lambda: self._cut("it hangs, or is cut off from its cluster")
             self._task.add_done_callback(lambda _: node.readers.pop(self._call))
 
-    async def next(self) -> Batch | PartitionCount:
+    async def next(self) -> Received | PartitionCount:
         """Wait for the next batch, or for a new number of partitions, and return it.
 
         Raises the reason if the stream has ended.
@@ -358,10 +359,9 @@ class BatchStream:
                 await self._ready.wait()
             finally:
                 self._is_waiting = False
-        found = self._batches.popleft()
-        if isinstance(found, Batch):
-            self._size -= len(found.frames)
-            self._room.set()
+        found, size = self._batches.popleft()
+        self._size -= size
+        self._room.set()
         return found
 
     def expect(self, offset: int) -> None:
@@ -443,9 +443,9 @@ class BatchStream:
             self._on_throttle()
             return
         found = batch_of(data, self._title, self._next_offset, self._end, self._partition)
-        self._batches.append(found)
-        if isinstance(found, Batch):
-            self._size += len(found.frames)
-            self._next_offset = found.next_offset
+        self._batches.append((found, len(data)))
+        self._size += len(data)
+        if isinstance(found, Received):
+            self._next_offset = found.wanted.stop
             self._grace.note_batch()
         self._ready.set()

@@ -485,6 +485,17 @@ async def test_group_reads_at_the_rate_and_keeps_its_member(node: Node, client: 
     assert 80 - BURST_S <= now() - began_s <= 120
 
 
+@run_by(run)
+async def test_small_batches_are_read_at_the_rate(node: Node, client: Client) -> None:
+    for _ in range(200):
+        await client.produce("", bytes(RATE // 10))
+    await client.set_quota(subject="*", consumer_byte_rate=RATE)
+    began_s = now()
+    assert [each.offset async for each in client.consume(end="latest")] == list(range(200))
+    # The stream pays for its last run afterwards.
+    assert 19 - BURST_S <= now() - began_s <= 20
+
+
 @pytest.mark.parametrize("method", ["ConsumeStream", "ConsumeRecords"])
 @run_by(run)
 async def test_plain_stream_reads_at_the_rate(node: Node, client: Client, *, method: str) -> None:

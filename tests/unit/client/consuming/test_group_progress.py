@@ -120,11 +120,13 @@ def test_hanging_handler_loses_partitions(
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])
+@pytest.mark.parametrize("batch_count", [1, 3])
 def test_lost_partition_resumes_only_in_same_log(
-    log: SyncClient, distlog: Cluster, is_recreated: bool
+    log: SyncClient, distlog: Cluster, is_recreated: bool, batch_count: int
 ) -> None:
     topic = distlog.topic
-    fill(log, topic, 2)
+    for _ in range(batch_count):
+        fill(log, topic, 2)
     with log.consume(topic, group=topic, handler_timeout_s=0.1) as records:
         assert next(records).offset == 0
         while log.describe_group(topic).members:
@@ -132,8 +134,11 @@ def test_lost_partition_resumes_only_in_same_log(
         if is_recreated:
             log.delete_topic(topic)
             log.create_topic(topic)
-            fill(log, topic, 3)
+            for _ in range(batch_count):
+                fill(log, topic, 2)
             log.reset_group(topic, "earliest", topic=topic)
+        # The last batch that the member has read now begins another run.
+        fill(log, topic, 1)
         assert next(records).offset == (0 if is_recreated else 1)
 
 
