@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import re
 import sys
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -41,7 +42,14 @@ from distlog.errors import (
 )
 from distlog.node.config import ALL, FOREVER
 from distlog.node.config.kinds import parse_shards
-from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, PLACEMENT, TRIMS_FINISHED
+from distlog.state.configs import (
+    DELETE,
+    MIRROR_PROMOTED,
+    MIRROR_SOURCE,
+    MIRROR_SYNCED,
+    PLACEMENT,
+    TRIMS_FINISHED,
+)
 
 if TYPE_CHECKING:
     from distlog.client import Client, PartitionRange, TopicRange
@@ -57,6 +65,8 @@ SEGMENT_RECORD_COUNT_RANGE = range(16, (16 << 20) + 1)
 USUAL = "usual"
 NODE_DEFAULT = ", unless the nodes have another default"
 POLICIES = ("delete", "compact", "compact,delete", "delete,compact")
+# The settings that can free space, by the client's names and by Kafka's.
+LIMITS = {"retention_size", "retention_age_ms", "retention.bytes", "retention.ms", "cleanup.policy"}
 # The flag of each changeable setting, by the client's name for it.
 SETTINGS = {
     "retention_size": "--retention-size",
@@ -446,10 +456,32 @@ async def configure_topic(client: Client, namespace: argparse.Namespace) -> Acti
     after = await client.describe_topic(name)
     if before is not None and grows and namespace.force:
         _print_lifted_guards(before, after, namespace)
+    if LIMITS & {*changed, *changed.get("configs", ())}:
+        _warn_of_promotion(after)
     fields, text = _outcome(after, f"configured {name}")
     if PLACEMENT in changed.get("configs", ()):
         text += "\nthe setting places only new partitions; `distlog topic move` moves existing ones"
     return fields, text
+
+
+def _warn_of_promotion(topic: TopicRange) -> None:
+    """Warn if the topic's limits spare the records that it has copied as a mirror."""
+    promoted_ms = int(topic.configs.get(MIRROR_PROMOTED, 0))
+    if not promoted_ms or DELETE not in topic.cleanup_policy:
+        return
+    ends = []
+    if topic.retention_age_ms:
+        if promoted_ms + topic.retention_age_ms < 1000 * time.time():
+            return
+        ends.append("the retention age has passed since then")
+    if any(0 < topic.retention_size < each.size for each in topic.partitions):
+        ends.append("their partition's later records alone exceed the retention size")
+    if ends:
+        print_warning(
+            f"any records from before the topic's promotion at {time_text(promoted_ms)} stay until "
+            f"{', or '.join(ends)}: to free their space now, run "
+            f"`distlog topic configure {topic.name} --unset {MIRROR_PROMOTED}`"
+        )
 
 
 def _print_lifted_guards(
