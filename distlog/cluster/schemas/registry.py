@@ -27,12 +27,13 @@ from distlog.schemas.source import (
     fingerprint_of,
 )
 from distlog.state.entry import Command
-from distlog.state.kinds.schemas import RegisterSchema, check_mode
+from distlog.state.kinds.schemas import RegisterSchema, check_mode, last_schema_id
 from distlog.state.metadata.schema_metadata import version_key
 from distlog.state.schemas import (
     ALL,
     LATEST,
     NO_SCHEMA,
+    NUMBER_MAX,
     Reference,
     SchemaTable,
     StoredSchema,
@@ -121,6 +122,11 @@ class SchemaRegistry:
         Raises NoLeader.  A snapshot replaces the table, so do not keep the table across a wait.
         """
         return self._attachment.state.schemas
+
+    @property
+    def last_id(self) -> int:
+        """The highest id that was given or skipped.  Raises NoLeader."""
+        return min(last_schema_id(self._attachment.state), NUMBER_MAX)
 
     async def confirm_copied(self, version: Version, *, is_read: bool = False) -> None:
         """Wait until each data shard that may take records of a version has its schema.

@@ -176,7 +176,7 @@ def apply_register(state: State, command: RegisterSchema) -> Version | Outdated:
     if _is_outdated(table, command):
         return Outdated()
     schema_id = _id_for(state, command.schema)
-    table.last_id = _last_id(state)
+    table.last_id = last_schema_id(state)
     table.generation = state.last_applied_term // TERM_JUMP
     if not table.uses(schema_id):
         table.add_schema(command.schema._replace(schema_id=schema_id))
@@ -203,10 +203,10 @@ def _id_for(state: State, schema: StoredSchema) -> int:
     if schema.schema_id:
         return schema.schema_id
     known = state.schemas.ids_of(schema.source) or state.schemas.ids_of(schema.fingerprint)
-    return known[0] if known else _last_id(state) + 1
+    return known[0] if known else last_schema_id(state) + 1
 
 
-def _last_id(state: State) -> int:
+def last_schema_id(state: State) -> int:
     """Return the highest schema id that any client may know.
 
     The term reveals a restore, even if the backup is older than the first schema.
