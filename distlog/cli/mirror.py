@@ -35,7 +35,7 @@ from distlog.mirror.values import MirrorOptions, SourceFailed
 from distlog.records.kafka.unpacking import CODEC_NAMES
 
 if TYPE_CHECKING:
-    from distlog.cli.admin.schema_import import SourceRegistry
+    from distlog.cli.admin.schema_import import ImportResult, SourceRegistry
     from distlog.client import Client
     from distlog.mirror.mirror import Mirror
 
@@ -202,7 +202,7 @@ async def _with_source(
                 if namespace.promote:
                     if registry is None:
                         report.say(NO_SCHEMAS)
-                    return await _promote(mirror)
+                    return await _promote(mirror, has_schemas=registry is not None)
                 await mirror.run()
                 return 0
     finally:
@@ -217,9 +217,7 @@ async def _preview(mirror: Mirror, registry: SourceRegistry | None) -> int:
     if registry:
         result = await preview_import(mirror.client, registry)
         mirror.report.say(f"schemas: {count_text(result.imported, 'new version')}")
-        for note in result.notes:
-            mirror.report.say(f"schema {note}")
-        obstacles += map(_schema_problem, result.problems)
+        obstacles += _report_schemas(result, mirror.report)
     else:
         mirror.report.say(NO_SCHEMAS)
     for obstacle in obstacles:
@@ -228,11 +226,11 @@ async def _preview(mirror: Mirror, registry: SourceRegistry | None) -> int:
     return 1 if obstacles else 0
 
 
-async def _promote(mirror: Mirror) -> int:
+async def _promote(mirror: Mirror, *, has_schemas: bool) -> int:
     from distlog.mirror.promotion import Promotion, PromotionRefused
 
     try:
-        return _failed(await Promotion(mirror).run())
+        return _failed(await Promotion(mirror, has_schemas=has_schemas).run())
     except PromotionRefused as refusal:
         return _failed([*refusal.args, "no topic was promoted"])
 
@@ -252,20 +250,24 @@ def _registry_of(namespace: argparse.Namespace) -> SourceRegistry | None:
 async def _copy_schemas(
     client: Client, registry: SourceRegistry | None, report: MirrorReport
 ) -> list[str]:
-    from distlog.cli.admin.schema_import import import_schemas
+    from distlog.cli.admin.schema_import import mirror_schemas
 
     if registry is None:
         return []
-    result = await import_schemas(client, registry)
+    result = await mirror_schemas(client, registry)
     if result.imported:
         report.say(f"schemas: imported {count_text(result.imported, 'version')}")
+    return _report_schemas(result, report)
+
+
+def _report_schemas(result: ImportResult, report: MirrorReport) -> list[str]:
+    """Print the notes and the warnings, and return the problems."""
     for note in result.notes:
         report.say(f"schema {note}")
-    return [_schema_problem(each) for each in result.problems]
-
-
-def _schema_problem(problem: str) -> str:
-    return f"schema {problem}; if no record needs it, promote without --schema-registry"
+    for warning in result.warnings:
+        report.warn(f"schema {warning}")
+    remedy = "if no record needs it, promote without --schema-registry"
+    return [f"schema {problem}; {remedy}" for problem in result.problems]
 
 
 # --- Output ---

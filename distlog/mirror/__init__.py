@@ -9,10 +9,11 @@ messages call "here".
     mirror.py      runs both copiers until it is cancelled
     preview.py     --dry-run
     promotion.py   --promote and --failover
+    stranded.py    moves the groups that a promotion would leave out of range
     obstacles.py   decides whether a topic can be copied
     omissions.py   names the topics and settings that are not copied
     settings.py    translates a topic's settings
-    witnesses.py   confirms a topic that has no id, by its last record
+    witnesses.py   compares last records, after a new connection or for a topic without an id
     schema_ids.py  skips the ids that a failover may have lost
     native.py      calls librdkafka's C API: positions.py for groups, topic_ids.py for topics
     connecting.py  logs in at the source
@@ -22,6 +23,7 @@ Invariants:
 - An offset holds the source's committed record, or none.  librdkafka skips a damaged batch after
   it has reported it, so any error discards what was read of that topic.
 - Before each append, the source confirms the topic's id, or else the last copied record.
+- After each new connection to the source, a partition goes on only if its last record is the same.
 - The target has the only state.  After an error or a restart, the copy asks for the target's ends,
   and compares the last records.  Each append names the end that it expects.
 - The copy lowers no group's offset, and writes nothing to the source.

@@ -30,6 +30,7 @@ from distlog.mirror.properties import (
     inline_pem_problem,
 )
 from distlog.mirror.token_command import TokenCommand
+from distlog.mirror.values import ON_CONNECTION
 from distlog.node.config import nearest
 
 KafkaClient = TypeVar("KafkaClient", AdminClient, Consumer)
@@ -67,6 +68,8 @@ VAGUE_CODES = (
     KafkaError._WAIT_COORD,
 )
 
+# A broker with an id is ready for requests.  Bootstrap and coordinator connections fetch nothing.
+CONNECTED = re.compile(r":\d+/\d+: Broker changed state \w+ -> UP$")
 # The log names a broker as HOST:PORT/ID, and an address of the command line as HOST:PORT/bootstrap.
 ADVERTISED = re.compile(r"(?:\w+://)?(\S+)/\d+: ")
 NO_ANSWER = f"no answer in time: check the host, port and firewall, or raise {SETUP_TIMEOUT_KEY}"
@@ -183,9 +186,12 @@ class SourceLogin:
     def _create(
         self, kind: Callable[[dict[str, Any]], KafkaClient], settings: Mapping[str, object]
     ) -> KafkaClient:
-        config = {**self._properties, **settings, **READ_ONLY}
+        config: dict[str, Any] = {**self._properties, **settings, **READ_ONLY}
         config["bootstrap.servers"] = self._address
         config["logger"] = self._failures
+        if on_connection := config.pop(ON_CONNECTION, None):
+            config["debug"] = "broker"
+            config["logger"] = ConnectionLog(self._failures, on_connection)
         config["log.thread.name"] = False
         if self._tokens:
             # Get the first token here, because the library hides the errors of its callback.
@@ -240,6 +246,20 @@ class FailureLog:
     def since(self, since_s: float) -> list[str]:
         """Return the failures since a time of the monotonic clock, the newest first."""
         return [text for at_s, text in self._lines.copy() if at_s >= since_s]
+
+
+class ConnectionLog:
+    """Finds new connections in librdkafka's debug log.  No other interface tells them in time."""
+
+    def __init__(self, failures: FailureLog, on_connection: Callable[[], None]) -> None:
+        self._failures = failures
+        self._on_connection = on_connection
+
+    def log(self, level: int, template: str, facility: str, client: str, text: str) -> None:
+        if level > logging.DEBUG:
+            self._failures.log(level, template, facility, client, text)
+        elif facility == "STATE" and CONNECTED.search(text):
+            self._on_connection()
 
 
 def _bootstrap_servers(text: str) -> str:

@@ -25,10 +25,16 @@ from distlog.mirror.omissions import omission_lines, settings_text
 from distlog.mirror.settings import lower_limits, settings_of
 from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
 from distlog.server.common.topic_configs import ClusterFacts, change_of
+from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.groups.stored import check_group_name
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.settings import TopicDefaults
 from distlog.state.shards.placement_text import parse_placement
+
+QUEUES_REPEAT = (
+    "queues begin anew here, and will repeat the finished jobs that their topics still hold: "
+    "trim these jobs at the source, as with --trim-finished, or leave the topics out with --topics"
+)
 
 
 async def preview(mirror: Mirror) -> list[str]:
@@ -59,6 +65,8 @@ async def preview(mirror: Mirror) -> list[str]:
     if others := sorted(name for name, group in groups.groups.items() if not group.positions):
         kinds = "queues, share groups and other groups without offsets"
         mirror.report.say(f"{kinds} are not copied: {names_text(others)}")
+    if others or any(topic.configs.get(TAKES_DEAD_LETTERS) == "true" for topic in topics):
+        mirror.report.warn(QUEUES_REPEAT)
     if options.wants_groups and not groups.groups:
         mirror.report.warn(NO_GROUPS)
     found = [f"topic {name}: {problem}" for name, problem in sorted(problems.items())]

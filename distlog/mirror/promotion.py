@@ -16,6 +16,7 @@ from distlog.mirror.mirror import FOLLOW_INTERVAL_S, REPORT_INTERVAL_S, Mirror
 from distlog.mirror.omissions import omission_lines, settings_text
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.schema_ids import skip_schema_ids
+from distlog.mirror.stranded import move_stranded_groups
 from distlog.mirror.topics import problem_text
 from distlog.mirror.values import MirrorOptions, SourceGroups, TopicStopped
 from distlog.records.partitions import TopicPartition
@@ -51,8 +52,9 @@ def _refuse(reasons: Collection[str]) -> None:
 class Promotion:
     """Copies the rest, and promotes the selected topics if nothing would be lost."""
 
-    def __init__(self, mirror: Mirror) -> None:
+    def __init__(self, mirror: Mirror, *, has_schemas: bool) -> None:
         self._mirror = mirror
+        self._has_schemas = has_schemas
         self._topics = mirror.topics
         self._clock = mirror.clock
         self._report = mirror.report
@@ -60,6 +62,8 @@ class Promotion:
         self._ends: dict[str, Sequence[int]] = {}
         # When the latest of these topics will have stood still for long enough.
         self._quiet_at = 0.0
+        # The target's starts of each topic when its stranded groups were last moved.
+        self._starts: dict[str, list[int]] = {}
 
     async def run(self) -> list[str]:
         """Return a line for each topic that the target has failed to promote.
@@ -73,6 +77,7 @@ class Promotion:
             if not self._topics.problems:
                 raise PromotionRefused(obstacles.NO_TOPICS)
             self._list_omissions()
+            await self._skip_schema_ids()
             self._report.say("all topics are promoted already")
             return []
         before = await mirror.groups.copy(is_thorough=True)
@@ -84,16 +89,24 @@ class Promotion:
         groups = await mirror.groups.copy(is_thorough=True)
         _refuse([*groups.failures, *self._moving_groups(before, groups)])
         _refuse(await self._endangered_groups())
-        topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
-        _refuse(await _leave_expired_gaps(mirror.client, topics, self._clock.wall_ms()))
+        await self._move_stranded_groups()
+        await self._skip_schema_ids()
         # These steps took time, in which a producer may have returned.
         await self._survey()
         if not self._is_complete():
             _refuse(self._unfinished())
+        # The survey may have copied another trim.
+        await self._move_stranded_groups()
         self._list_groups(groups)
         self._list_omissions()
         topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
         return await _promote_topics(mirror.client, topics, self._clock, self._report)
+
+    async def _skip_schema_ids(self) -> None:
+        """Skip ids after a copy from distlog.  No import shows the ids that it has skipped."""
+        sources = self._topics.there.values()
+        if self._has_schemas and any(is_distlog(each.source_id) for each in sources):
+            await _skip_schema_ids(self._mirror.client, self._clock, self._report, "--promote")
 
     # --- Topics ---
 
@@ -169,6 +182,20 @@ class Promotion:
                 problem = f"still commits in {names_text(topics)} at the source"
                 reasons.append(f"group {name!r} {problem}: stop its consumers")
         return reasons
+
+    async def _move_stranded_groups(self) -> None:
+        client = self._mirror.client
+        # A survey describes the topics before it trims them.
+        listed, unavailable = await list_available(client)
+        if names := sorted(unavailable.keys() & self._topics.copies.keys()):
+            raise PromotionRefused(f"a shard of {names_text(names)} is down: see `distlog doctor`")
+        changed = []
+        for topic in listed:
+            starts = [int(each.start_offset) for each in topic.partitions]
+            if topic.name in self._topics.copies and starts != self._starts.get(topic.name):
+                self._starts[topic.name] = starts
+                changed.append(topic)
+        _refuse(await move_stranded_groups(client, changed, self._clock.wall_ms(), self._report))
 
     async def _endangered_groups(self) -> list[str]:
         """Return a reason for each group that would lose records once the retention applies.
@@ -255,8 +282,8 @@ async def fail_over(
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
     # Programs may register schemas as soon as they can write.
-    await _skip_schema_ids(client, clock, report)
-    for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
+    await _skip_schema_ids(client, clock, report, "--failover")
+    for problem in await move_stranded_groups(client, mirrors, clock.wall_ms(), report):
         report.warn(problem)
     failures = await _promote_topics(client, mirrors, clock, report)
     for name in unknown:
@@ -264,67 +291,16 @@ async def fail_over(
     return failures
 
 
-async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport) -> None:
+async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport, flag: str) -> None:
     try:
         last_id = await skip_schema_ids(client, clock.wall_ms())
     except DistlogError as error:
         report.warn(
             "new schemas may get ids that the source has given to others, so register none until "
-            f"another --failover has skipped these ids: {error}"
+            f"another {flag} has skipped these ids: {error}"
         )
     else:
         report.say(f"schemas: new ones get ids above {last_id}")
-
-
-async def _leave_expired_gaps(
-    client: Client, topics: Collection[TopicRange], now_ms: int
-) -> list[str]:
-    """Move each group out of a gap that the retention is about to trim.  Return the failures.
-
-    A gap expires with the record before it.  A group in it, as at a transaction's marker, would be
-    out of range, and Kafka's consumers then skip to the end by default.
-    """
-    expiring = {each.name: each for each in topics if each.retention_age_ms}
-    failures = []
-
-    async def move(group: str) -> None:
-        try:
-            moved = {}
-            for partition, position in (await target.fetch_positions(client, group)).items():
-                if topic := expiring.get(partition.topic):
-                    offset = await _lasting_offset(
-                        client, topic, partition, position.offset, now_ms
-                    )
-                    if offset > position.offset:
-                        moved[partition] = position._replace(offset=offset)
-            await target.commit_forward(client, group, moved)
-        except DistlogError as error:
-            failures.append(f"group {group!r} may be in a gap that the retention deletes: {error}")
-
-    try:
-        groups = await client.list_groups() if expiring else []
-    except DistlogError as error:
-        return [f"groups may be in gaps that the retention deletes: {error}"]
-    idle = [each for each in groups if not each.member_count]
-    await for_each([each.name for each in idle if expiring.keys() & each.topics], move)
-    return failures
-
-
-async def _lasting_offset(
-    client: Client, topic: TopicRange, partition: TopicPartition, offset: int, now_ms: int
-) -> int:
-    """Return the end of the expired gap at an offset, or else that offset."""
-    start = int(topic.partitions[partition.partition].start_offset)
-    end = int(topic.partitions[partition.partition].high_watermark)
-    if DELETE not in topic.cleanup_policy or not start <= offset < end:
-        return offset
-    following = await target.first_record(client, partition, offset, end)
-    gap_end = int(following.offset) if following else end
-    if gap_end == offset:
-        return offset
-    previous = await target.last_fingerprint(client, partition, start, offset)
-    is_young = previous and previous.timestamp_ms >= now_ms - topic.retention_age_ms
-    return offset if is_young else gap_end
 
 
 async def _promote_topics(

@@ -1,11 +1,17 @@
-"""Reads the source's committed records, and packs them into batches with the same offsets."""
+"""Reads the source's committed records, and packs them into batches with the same offsets.
+
+A source that returns from a disk's snapshot has the same ids, but other records.  So after each new
+connection, each partition's last record is *in doubt* until the source has shown it again.  That
+happens after a read, and before its records leave.  The other order would copy nothing if
+connections were shorter than the comparisons.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter, methodcaller
 from typing import Any
 
@@ -13,13 +19,16 @@ import confluent_kafka as kafka
 
 from distlog.base.runtime import Worker
 from distlog.mirror.obstacles import COPY_AGAIN, LEAVE_OUT
+from distlog.mirror.settings import is_compacted
 from distlog.mirror.source import Explain, failure_of
 from distlog.mirror.values import (
+    ON_CONNECTION,
     Fingerprint,
     ReadBatches,
     Reading,
     ResumePoint,
     SourceFailed,
+    SourceTopic,
     TopicErrors,
     TopicStopped,
 )
@@ -40,6 +49,9 @@ STEP_COUNT_MAX = 10
 RECORD_OVERHEAD_SIZE = 200
 # The library limits a call by its number of records, whatever their size.
 CONSUMED_COUNT_MAX = 100
+# After this many reads without a new connection, each read also compares some idle partitions.
+CALM_READ_COUNT = 10
+IDLE_COMPARED_COUNT = 16
 # The operator may change this setting, because a distant source needs larger fetches.
 FETCH_SIZE = "fetch.max.bytes"
 CONSUMER_SETTINGS = {
@@ -79,7 +91,12 @@ class SourceReader:
         codec: int,
     ) -> None:
         """Create a consumer.  `new_consumer` takes the changes to `consumer_settings`."""
-        self._consumer = new_consumer({})
+        # Whether the consumer has made a connection since the last `_rewind`.
+        self._has_connected = False
+        self._reads_since_rewind = 0
+        # The last records from before that connection that are not compared yet.
+        self._doubts: dict[TopicPartition, Fingerprint] = {}
+        self._consumer = new_consumer({ON_CONNECTION: self._note_connection})
         self._witnesses = Witnesses(partial(new_consumer, WITNESS_SETTINGS), explain, _fingerprint)
         self._explain = explain
         self._worker = worker
@@ -87,26 +104,23 @@ class SourceReader:
         # Topic name -> partition number -> the packer of an assigned partition.
         self._packers: dict[str, dict[int, PartitionPacker]] = {}
 
+    def _note_connection(self) -> None:
+        self._has_connected = True
+
     async def assign(self, topic: str, points: Mapping[int, ResumePoint]) -> None:
         """Begin to read further partitions of a topic."""
         await self._worker.submit(self._assign, topic, points)
 
     def _assign(self, topic: str, points: Mapping[int, ResumePoint]) -> None:
         packers = self._packers.setdefault(topic, {})
-        assigned = []
         for number, point in points.items():
             packers[number] = PartitionPacker(TopicPartition(topic, number), point)
-            offset = point.last.offset if point.last else max(point.next_offset, point.source_start)
-            assigned.append(kafka.TopicPartition(topic, number, offset))
-        self._consumer.incremental_assign(assigned)
+        self._consumer.incremental_assign([packers[number].place() for number in points])
 
-    async def watch(
-        self, topic: str, points: Mapping[int, ResumePoint], *, is_compacted: bool
-    ) -> None:
+    async def watch(self, topic: str, points: Mapping[int, ResumePoint]) -> None:
         """Confirm each read of an assigned topic by its last record, because it has no id."""
         copied = [(TopicPartition(topic, n), each.last) for n, each in points.items() if each.last]
-        watch = partial(self._witnesses.watch, topic, copied, is_compacted=is_compacted)
-        await self._worker.submit(watch)
+        await self._worker.submit(self._witnesses.watch, topic, copied)
 
     async def unassign(self, topic: str) -> None:
         """Stop reading a topic.  The library discards the records that it has fetched ahead."""
@@ -116,12 +130,18 @@ class SourceReader:
         self._witnesses.topics.pop(topic, None)
         if numbers := self._packers.pop(topic, None):
             self._consumer.incremental_unassign([kafka.TopicPartition(topic, n) for n in numbers])
+            for number in numbers:
+                self._doubts.pop(TopicPartition(topic, number), None)
 
-    async def read(self) -> Reading:
-        """Return the records that have arrived, up to about READ_SIZE."""
-        return await self._worker.submit(self._read)
+    async def read(self, sources: Mapping[str, SourceTopic]) -> Reading:
+        """Return the records that have arrived, up to about READ_SIZE.
 
-    def _read(self) -> Reading:
+        Args:
+            sources: The assigned topics in the latest survey.
+        """
+        return await self._worker.submit(self._read, sources)
+
+    def _read(self, sources: Mapping[str, SourceTopic]) -> Reading:
         errors: TopicErrors = {}
         parts: dict[TopicPartition, ReadBatches] = {}
         size = 0
@@ -135,8 +155,11 @@ class SourceReader:
                     parts[part.partition] = part
             if is_drained or size >= READ_SIZE:
                 break
-        changed = {part.partition.topic for part in parts.values() if part.batches}
-        errors |= self._witnesses.confirm(changed - errors.keys())
+        grown = [each for each in parts if parts[each].batches and each.topic not in errors]
+        errors |= self._confirm(grown, sources)
+        self._reads_since_rewind += 1
+        if self._has_connected:
+            self._rewind()
         intact = [part for part in parts.values() if part.partition.topic not in errors]
         return Reading(intact, errors, is_drained)
 
@@ -144,6 +167,8 @@ class SourceReader:
         """Pass the records of one step to their packers, and return their size in memory."""
         size = 0
         while size < STEP_SIZE and (messages := self._consume(errors)):
+            if self._has_connected:
+                break
             size += RECORD_OVERHEAD_SIZE * len(messages)
             for message in messages:
                 size += self._take(message, errors)
@@ -157,6 +182,38 @@ class SourceReader:
                     self._witnesses.note(TopicPartition(topic, number), *ends)
                 if packer.has_pending:
                     yield packer.pack(self._codec)
+
+    def _confirm(
+        self, grown: Collection[TopicPartition], sources: Mapping[str, SourceTopic]
+    ) -> TopicErrors:
+        """Return the topics whose new records may not continue the copied ones."""
+
+        def compacts(topic: str) -> bool:
+            return is_compacted(sources[topic].configs)
+
+        due = self._doubts.keys() & grown
+        if self._reads_since_rewind >= CALM_READ_COUNT:
+            due.update(islice(self._doubts, IDLE_COMPARED_COUNT))
+        doubts = {each: self._doubts.pop(each) for each in sorted(due)}
+        errors = self._witnesses.confirm({each.topic for each in grown}, compacts)
+        return errors | self._witnesses.compare(doubts, compacts)
+
+    def _rewind(self) -> None:
+        """Discard all that is not packed, and doubt the last records.
+
+        The news of a connection overtakes the waiting records, so any of them may be its first.
+        """
+        self._has_connected = False
+        self._reads_since_rewind = 0
+        places = []
+        for topic, packers in self._packers.items():
+            for number, packer in packers.items():
+                places.append(packer.place())
+                if packer.last:
+                    self._doubts[TopicPartition(topic, number)] = packer.last
+        if places:
+            self._consumer.incremental_unassign(places)
+            self._consumer.incremental_assign(places)
 
     def _consume(self, errors: TopicErrors) -> list[Any]:
         try:
@@ -175,16 +232,16 @@ class SourceReader:
             # Errors without a topic concern the consumer's group, which it never joins.
             return 0
         error = message.error()
-        if error is None:
-            try:
+        try:
+            if error is None:
                 return packers[message.partition()].add(message)
-            except TopicStopped as stop:
-                errors[topic] = stop
-        elif error.code() == kafka.KafkaError._PARTITION_EOF:
-            packers[message.partition()].reach_end(message.offset())
-        else:
-            failure = failure_of(error, self._explain)
-            errors[topic] = SourceFailed(f"partition {message.partition()}: {failure}")
+            if error.code() == kafka.KafkaError._PARTITION_EOF:
+                packers[message.partition()].reach_end(message.offset())
+            else:
+                failure = failure_of(error, self._explain)
+                errors[topic] = SourceFailed(f"partition {message.partition()}: {failure}")
+        except TopicStopped as stop:
+            errors[topic] = stop
         return 0
 
     def close(self) -> asyncio.Future[None]:
@@ -211,7 +268,11 @@ class PartitionPacker:
 
     def __init__(self, partition: TopicPartition, point: ResumePoint) -> None:
         self._partition = partition
-        self._last = point.last
+        # The target's last record, until the source has sent it again.
+        self._awaited = point.last
+        # The last record that was compared or packed.
+        self.last: Fingerprint | None = None
+        self._is_compacted = point.is_compacted
         self._source_start = point.source_start
         self._batches = SparseBatches(point.next_offset, BATCH_SIZE, ZSTD_LEVEL)
         # For each record: its time if that is a LogAppendTime, its offset, its time, its fields.
@@ -221,6 +282,11 @@ class PartitionPacker:
         self._next_offset = max(point.next_offset, point.source_start)
         # Whether a new record or the source's end has arrived since the last `pack`.
         self.has_pending = False
+
+    def place(self) -> kafka.TopicPartition:
+        """Return where the consumer must go on."""
+        offset = self._awaited.offset if self._awaited else self._next_offset
+        return kafka.TopicPartition(*self._partition, offset)
 
     def add(self, message: Any) -> int:
         """Collect a record, and return its size.  Raises TopicStopped."""
@@ -234,8 +300,9 @@ class PartitionPacker:
             problem = f"{self._record_text(offset)} has a header whose name is not UTF-8"
             raise TopicStopped(f"{problem}: {LEAVE_OUT}") from None
         fields = encode_fields(message.value(), message.key(), headers)
+        if self._awaited and offset >= self._awaited.offset:
+            self._compare(self._awaited, Fingerprint.of(offset, timestamp_ms, fields))
         if offset < self._next_offset:
-            self._compare(Fingerprint.of(offset, timestamp_ms, fields))
             return len(fields)
         append_time = timestamp_ms if time_type == kafka.TIMESTAMP_LOG_APPEND_TIME else None
         self._records.append((append_time, offset, timestamp_ms, fields))
@@ -243,11 +310,15 @@ class PartitionPacker:
         self.has_pending = True
         return len(fields)
 
-    def _compare(self, found: Fingerprint) -> None:
-        # A record that only one side has is no difference: the other may have compacted it.
-        if self._last and self._last.offset == found.offset and self._last != found:
-            problem = f"the source has lost records, for {self._record_text(found.offset)} differs"
-            raise TopicStopped(f"{problem}: {COPY_AGAIN}")
+    def _compare(self, awaited: Fingerprint, found: Fingerprint | None) -> None:
+        """Check the source's first record from the awaited offset on.  Raises TopicStopped."""
+        self._awaited = None
+        self.last = awaited
+        is_missing = found is None or found.offset > awaited.offset
+        if found == awaited or (is_missing and self._is_compacted):
+            return
+        sign = f"{self._record_text(awaited.offset)} {'is missing' if is_missing else 'differs'}"
+        raise TopicStopped(f"the source has lost records, for {sign}: {COPY_AGAIN}")
 
     def _record_text(self, offset: int) -> str:
         return f"the record at offset {offset} of partition {self._partition.partition}"
@@ -259,7 +330,9 @@ class PartitionPacker:
         return Fingerprint.of(*self._records[0][1:]), Fingerprint.of(*self._records[-1][1:])
 
     def reach_end(self, offset: int) -> None:
-        """Note that the source has no further record before this offset."""
+        """Note that the source has no further record before this offset.  Raises TopicStopped."""
+        if self._awaited and offset > self._awaited.offset:
+            self._compare(self._awaited, None)
         if offset >= self._next_offset:
             self._next_offset = offset
             self.has_pending = True
@@ -274,6 +347,8 @@ class PartitionPacker:
             batches += self._batches.switch_to(append_time)
             batches += self._batches.add(offsets, times, fields, codec)
         batches += self._batches.fill_to(self._next_offset)
+        if self._records:
+            self.last = Fingerprint.of(*self._records[-1][1:])
         self._records = []
         self.has_pending = False
         return ReadBatches(self._partition, base_offset, batches)

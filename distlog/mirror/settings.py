@@ -15,7 +15,9 @@ from distlog.server.common.topic_configs import CONFIGS, INT_MAX, NO_LIMIT, Clus
 from distlog.state.configs import (
     CLEANUP_POLICY,
     COMPACT,
+    GROWS_FOR_DEAD_LETTERS,
     LONG_MAX,
+    TAKES_DEAD_LETTERS,
     TIMESTAMP_AFTER,
     TIMESTAMP_BEFORE,
     TIMESTAMP_DIFFERENCE,
@@ -32,6 +34,8 @@ RECORD_SIZE = "max.message.bytes"
 COPIED_CONFIGS = {
     CLEANUP_POLICY: "",
     TOMBSTONE_RETENTION: NO_LIMIT,
+    GROWS_FOR_DEAD_LETTERS: "true",
+    TAKES_DEAD_LETTERS: "true",
     MAX_LAG: NO_LIMIT,
     RECORD_SIZE: str(INT_MAX),
     TIMESTAMP_AFTER: NO_LIMIT,

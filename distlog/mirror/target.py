@@ -179,3 +179,19 @@ async def _commit(client: Client, group: str, offsets: Sequence[log_pb2.GroupOff
     )
     if response.refused:
         raise error_from_message(response.refused[0].error)
+
+
+# --- Schemas ---
+
+
+async def last_schema_id(client: Client) -> int:
+    """Return the highest id that the registry has given or skipped."""
+    request = log_pb2.ListSchemasRequest()
+    response: log_pb2.ListSchemasResponse = await retries.read(
+        routing_of(client),
+        lambda node, timeout_s: node.schemas.ListSchemas(request, timeout=timeout_s),
+        Deadline(TIMEOUT_S),
+    )
+    # Nodes before 0.9.0 do not send their counter.
+    listed = (each.schema_id for subject in response.subjects for each in subject.versions)
+    return response.last_schema_id or max(listed, default=0)

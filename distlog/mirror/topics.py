@@ -21,7 +21,6 @@ from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, TopicRange
 from distlog.client.admin import list_available
-from distlog.client.loop_watch import LoopWatch
 from distlog.errors import InvalidRequest, causes
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each, together
@@ -44,7 +43,13 @@ from distlog.mirror.values import (
     has_topic_id,
 )
 from distlog.records.partitions import TopicPartition
-from distlog.state.configs import MIRROR_BEHIND, MIRROR_SOURCE, MIRROR_SYNCED, MirrorBehind
+from distlog.state.configs import (
+    MIRROR_BEHIND,
+    MIRROR_SOURCE,
+    MIRROR_SYNCED,
+    TAKES_DEAD_LETTERS,
+    MirrorBehind,
+)
 
 if TYPE_CHECKING:
     from distlog.mirror.reader import SourceReader
@@ -55,8 +60,8 @@ GATHER_S = 0.1
 SYNCED_INTERVAL_MS = 600_000
 # A copy that keeps up is caught up at least this often.
 STEADY_INTERVAL_MS = 15_000
-# A command that has stood still for this long may have missed an outage of the source.
-STALL_MAX_S = 2.0
+# A new topic does not store this default.  Tools could not copy it to Kafka, which may not know it.
+IMPLIED_CONFIGS = {TAKES_DEAD_LETTERS: "false"}
 
 
 class Goal(NamedTuple):
@@ -126,9 +131,6 @@ class TopicCopier:
         # The bytes of the batches that the target has acknowledged.
         self.copied_size = 0
         self.surveyed_at = clock.monotonic()
-        self._watch = LoopWatch(is_needed=lambda: bool(self.copies))
-        # The watch's total at the end of the last read.
-        self._stalled_s = 0.0
 
     @property
     def is_caught_up(self) -> bool:
@@ -156,6 +158,8 @@ class TopicCopier:
         except FAILURES:
             # A cluster may return from an outage with other records.
             await for_each(list(self.copies), self._drop)
+            # The library's log would grow for as long as nobody reads.
+            await self._reader.read({})
             raise
         here = {topic.name: topic for topic in listed}
         problems: dict[str, Exception] = {}
@@ -207,7 +211,6 @@ class TopicCopier:
         self._warn_of_tombstones(source, here, now_ms)
         has_id = has_topic_id(stored_id) and has_topic_id(source.source_id)
         copy = self.copies.setdefault(name, TopicCopy(source, _configs_of(here), has_id))
-        self._watch.begin()
         copy.source = replace(source, source_id=stored_id)
         copy.goal = copy.goal or Goal(now_ms, source.ends)
         await self._configure(copy, settings)
@@ -230,11 +233,12 @@ class TopicCopier:
 
     async def _create(self, source: SourceTopic, settings: MirrorSettings, now_ms: int) -> None:
         marks = {MIRROR_SOURCE: source.source_id, MIRROR_SYNCED: str(now_ms)}
+        followed = dict(sorted(settings.followed.items() - IMPLIED_CONFIGS.items()))
         try:
             await self._client.create_topic(
                 source.name,
                 partition_count=len(source.ends),
-                configs=settings.followed | settings.own | marks,
+                configs=followed | settings.own | marks,
                 shards=self._options.shards,
                 exist_ok=True,
             )
@@ -313,14 +317,12 @@ class TopicCopier:
             start = max(int(ranges[number].start_offset), source_start)
             partition = TopicPartition(name, number)
             last = await target.last_fingerprint(self._client, partition, start, end)
-            points[number] = ResumePoint(end, source_start, last)
+            points[number] = ResumePoint(end, source_start, last, is_compacted(copy.source.configs))
         if points:
             await self._reader.assign(name, points)
             copy.assigned_count += len(points)
             if not copy.has_id:
-                await self._reader.watch(
-                    name, points, is_compacted=is_compacted(copy.source.configs)
-                )
+                await self._reader.watch(name, points)
 
     async def _trim(self, copy: TopicCopy) -> None:
         """Follow the source's starts, which otherwise arrive only with new records."""
@@ -346,8 +348,7 @@ class TopicCopier:
         await for_each(list(self.copies.values()), self._note_caught_up)
 
     async def _read_into(self, parts: list[ReadBatches]) -> None:
-        reading = await self._reader.read()
-        await self._drop_after_stall()
+        reading = await self._reader.read({name: copy.source for name, copy in self.copies.items()})
         for name, error in reading.errors.items():
             await self._fail(name, error)
         # The library reads on in a new topic that has the name of a deleted one.
@@ -360,15 +361,6 @@ class TopicCopier:
         parts += reading.parts
         if reading.is_drained:
             await asyncio.sleep(GATHER_S)
-
-    async def _drop_after_stall(self) -> None:
-        """Have the last records compared again, for the source may have returned with others."""
-        before_s = self._stalled_s
-        self._stalled_s = self._watch.stalled_s
-        if self._stalled_s - before_s >= STALL_MAX_S:
-            # A topic without ends has copied nothing yet.  Frequent stalls must not starve it.
-            for name in [name for name, copy in self.copies.items() if copy.ends]:
-                await self._fail(name, TimeoutError("the command has stood still"))
 
     async def _append(self, part: ReadBatches) -> None:
         name, number = part.partition
@@ -443,5 +435,6 @@ def _configs_of(topic: TopicRange) -> dict[str, str]:
         "max.message.bytes": str(topic.record_size_max),
         "retention.bytes": str(topic.retention_size or -1),
         "retention.ms": str(topic.retention_age_ms or -1),
+        **IMPLIED_CONFIGS,
         **topic.configs,
     }

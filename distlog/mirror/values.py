@@ -15,6 +15,9 @@ from distlog.records.partitions import TopicPartition
 KAFKAS_TOPICS = ("__consumer_offsets", "__transaction_state", "__share_group_state")
 # Brokers before Kafka 2.8 give this id to all topics.
 NO_TOPIC_ID = "A" * 22
+# Our own setting of a consumer: a function that `consume` calls for each new connection, before it
+# returns any record from that connection.
+ON_CONNECTION = "on_connection"
 
 
 class SourceFailed(Exception):
@@ -129,6 +132,8 @@ class ResumePoint(NamedTuple):
     source_start: int
     # The target's last record, if the source's range still includes it.
     last: Fingerprint | None
+    # Whether the source compacts the topic, and so may lack that record.
+    is_compacted: bool = False
 
 
 class ReadBatches(NamedTuple):

@@ -1,9 +1,10 @@
-"""Confirms that new records belong to the copied topic, for a source without topic ids.
+"""Confirms that new records continue the copied ones.
 
-librdkafka reads on in a new topic that has the name of a deleted one.  So after each read, a second
-consumer fetches a *witness* again: the last record that was read of that topic before.  If the
-source still has the witness, it has not replaced the topic.  A witness that the source has trimmed
-or compacted proves nothing, and the copy goes on.
+A second consumer fetches a *witness* again: a record that was read before.  A witness that the
+source has trimmed or compacted proves nothing, and the copy goes on.
+
+The reader names witnesses after each new connection.  A topic without an id also needs one after
+each read, because librdkafka reads on in a new topic that has the name of a deleted one.
 """
 
 from __future__ import annotations
@@ -25,11 +26,12 @@ WITNESS_SETTINGS = {"fetch.wait.max.ms": 10, "fetch.queue.backoff.ms": 10}
 # A check gives up after this many events that answer none of its questions.
 STRAY_COUNT_MAX = 10
 Witness = tuple[TopicPartition, Fingerprint]
+# Tells whether the source compacts a topic.
+Compacts = Callable[[str], bool]
 
 
 @dataclass(slots=True)
 class WatchedTopic:
-    is_compacted: bool
     # The witness from before the present read.
     confirmed: Witness | None = None
     # The first record of each partition in the present read, and the last record of all.
@@ -38,7 +40,7 @@ class WatchedTopic:
 
 
 class Witnesses:
-    """The witnesses of the topics without ids.  It blocks, and only one thread may use it."""
+    """Compares witnesses.  It blocks, and only one thread may use it."""
 
     def __init__(
         self,
@@ -50,13 +52,13 @@ class Witnesses:
         self._explain = explain
         self._fingerprint_of = fingerprint_of
         self.topics: dict[str, WatchedTopic] = {}
-        # None until the first check, which most sources never need.
+        # None until the first check.
         self._consumer: Any = None
 
-    def watch(self, topic: str, copied: Iterable[Witness], *, is_compacted: bool) -> None:
-        """Begin to confirm a topic, whose partitions end with these records at the target."""
+    def watch(self, topic: str, copied: Iterable[Witness]) -> None:
+        """Begin to confirm a topic without an id.  Its copy ends with these records."""
         latest = max(copied, key=lambda each: each[1].timestamp_ms, default=None)
-        self.topics.setdefault(topic, WatchedTopic(is_compacted, latest))
+        self.topics.setdefault(topic, WatchedTopic(latest))
 
     def note(self, partition: TopicPartition, first: Fingerprint, last: Fingerprint) -> None:
         """Note records of the present read."""
@@ -64,7 +66,7 @@ class Witnesses:
         topic.firsts.setdefault(partition, first)
         topic.last = partition, last
 
-    def confirm(self, names: Iterable[str]) -> TopicErrors:
+    def confirm(self, names: Iterable[str], compacts: Compacts) -> TopicErrors:
         """End a read that has found offsets of these topics.  Return the unconfirmed topics."""
         asked: dict[TopicPartition, Fingerprint] = {}
         for topic in filter(None, map(self.topics.get, names)):
@@ -72,6 +74,10 @@ class Witnesses:
             asked.update([topic.confirmed] if topic.confirmed else topic.firsts)
             topic.confirmed = topic.last or topic.confirmed
             topic.firsts = {}
+        return self.compare(asked, compacts)
+
+    def compare(self, asked: dict[TopicPartition, Fingerprint], compacts: Compacts) -> TopicErrors:
+        """Return the topics whose witnesses the source does not confirm."""
         if asked and self._consumer is None:
             try:
                 self._consumer = self._new_consumer()
@@ -81,9 +87,9 @@ class Witnesses:
         # Polling renews the token, and drops the errors about the consumer's own unused group.
         while self._consumer is not None and self._consumer.poll(0) is not None:
             pass
-        return self._fetch(asked) if asked else {}
+        return self._fetch(dict(asked), compacts) if asked else {}
 
-    def _fetch(self, asked: dict[TopicPartition, Fingerprint]) -> TopicErrors:
+    def _fetch(self, asked: dict[TopicPartition, Fingerprint], compacts: Compacts) -> TopicErrors:
         errors: TopicErrors = {}
         places = [kafka.TopicPartition(*each, asked[each].offset) for each in asked]
         self._consumer.incremental_assign(places)
@@ -95,7 +101,7 @@ class Witnesses:
             if witness := asked.pop(partition, None):
                 self._consumer.incremental_unassign([kafka.TopicPartition(*partition)])
                 try:
-                    self._compare(partition, witness, message)
+                    self._check(partition, witness, message, compacts)
                 except (SourceFailed, TopicStopped) as error:
                     errors[partition.topic] = error
         for partition in asked:
@@ -104,7 +110,9 @@ class Witnesses:
             errors.setdefault(partition.topic, unconfirmed)
         return errors
 
-    def _compare(self, partition: TopicPartition, witness: Fingerprint, message: Any) -> None:
+    def _check(
+        self, partition: TopicPartition, witness: Fingerprint, message: Any, compacts: Compacts
+    ) -> None:
         """Check the first event from the witness's offset on.  Raises the values of TopicErrors."""
         error = message.error()
         record = f"the record at offset {witness.offset} of partition {partition.partition}"
@@ -117,7 +125,7 @@ class Witnesses:
         if error is not None and error.code() != kafka.KafkaError._PARTITION_EOF:
             raise failure_of(error, self._explain)
         if message.offset() > witness.offset:
-            is_plausible = self.topics[partition.topic].is_compacted
+            is_plausible = compacts(partition.topic)
         elif error is not None:
             raise too_short
         else:

@@ -6,7 +6,10 @@ After a permanent deletion, the source gives a version's number to another schem
 both ids, so the old version stays, and the new one gets the subject's next number here.  Another
 subject would not do: the subject decides who may read an id, and producers look for schemas there.
 References follow the new number.  Each round derives the numbers from both registries, and stores
-nothing else.  Transitive compatibility levels still compare new schemas with the old version.
+nothing else.  Transitive compatibility levels heed the old version until it is deleted.
+
+For `distlog mirror`, the subjects of mirror topics *follow* the source: a version that the source
+has withdrawn is marked as deleted.  Programs may be using any other subject here.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import contextlib
 import http.client
 import urllib.error
 import urllib.request
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,14 +30,25 @@ from urllib.parse import quote, unquote, urlsplit
 
 import msgspec
 
+from distlog.base.display import names_text
 from distlog.base.https import https_context
 from distlog.client import Client, SchemaReference, SchemaSubject
-from distlog.errors import ConfigurationInvalid, SchemaChangeRefused, SchemaInvalid, SchemaNotFound
+from distlog.client.admin import list_available
+from distlog.errors import (
+    ConfigurationInvalid,
+    NotAuthorized,
+    SchemaChangeRefused,
+    SchemaInvalid,
+    SchemaNotFound,
+)
 from distlog.schemas.source import AVRO
+from distlog.security.policy import schema_resource
+from distlog.state.configs import MIRROR_SOURCE
 from distlog.state.schemas import NUMBER_MAX
 
 ANSWER_SIZE_MAX = 32 << 20
 READER_COUNT = 4
+WITHDRAWN = "the source lacks it, so it is marked as deleted here; its id stays readable"
 Number = Annotated[int, msgspec.Meta(gt=0, lt=1 << 31)]
 # A subject and the number of a version at the source -> the number of that version here.
 Numbers = Mapping[tuple[str, int], int]
@@ -70,8 +84,10 @@ class ImportResult:
     present: int = 0
     # A text for each version or setting that was not copied.
     problems: list[str] = field(default_factory=list)
-    # A text for each imported version that has another number here.
+    # A text for each imported version that has another number here, and for each withdrawn one.
     notes: list[str] = field(default_factory=list)
+    # Texts about the versions that stay here although the source lacks them.
+    warnings: list[str] = field(default_factory=list)
 
 
 class SourceRegistry:
@@ -192,7 +208,9 @@ def _ids_of(subject: SchemaSubject | None) -> dict[int, int]:
     return {**subject.versions, **subject.deleted_versions} if subject else {}
 
 
-def _numbers_here(versions: list[SourceVersion], here: Mapping[str, SchemaSubject]) -> Numbers:
+def _numbers_here(
+    versions: list[SourceVersion], here: Mapping[str, SchemaSubject], following: Collection[str]
+) -> Numbers:
     """Return the number that each version has here, or is to get."""
     by_subject: dict[str, list[SourceVersion]] = {}
     for each in versions:
@@ -213,15 +231,31 @@ def _numbers_here(versions: list[SourceVersion], here: Mapping[str, SchemaSubjec
             else:
                 highest = max(each.version, highest + 1)
                 numbers[each.name] = highest
+    latest = {each.subject: each for each in versions if not each.deleted}
+    for subject in here.keys() & latest.keys() & set(following):
+        each = latest[subject]
+        if numbers[each.name] in here[subject].deleted_versions:
+            # A withdrawn version has returned.  No mark can be removed, so it needs a new number.
+            taken = [*_ids_of(here[subject]), *(numbers[one.name] for one in by_subject[subject])]
+            alive = [number for number, held in here[subject].versions.items() if held == each.id]
+            numbers[each.name] = max(alive, default=max(taken) + 1)
     return numbers
 
 
+async def _following(client: Client, versions: list[SourceVersion]) -> set[str]:
+    """Return the subjects that have versions at the source, and a mirror topic here."""
+    topics, _ = await list_available(client)
+    mirrors = {topic.name for topic in topics if MIRROR_SOURCE in topic.configs}
+    return {each.subject for each in versions if schema_resource(each.subject) in mirrors}
+
+
 async def preview_import(client: Client, source: SourceRegistry) -> ImportResult:
-    """Return what `import_schemas` would do, as far as that is known without parsing a schema."""
+    """Return what `mirror_schemas` would do, as far as that is known without parsing a schema."""
     versions, _ = await _read(source)
     here = {each.name: each for each in await client.list_schemas()}
     ids = {name: _ids_of(subject) for name, subject in here.items()}
-    numbers = _numbers_here(versions, here)
+    following = await _following(client, versions)
+    numbers = _numbers_here(versions, here, following)
     present = {
         each.name: each.id
         for each in versions
@@ -242,6 +276,8 @@ async def preview_import(client: Client, source: SourceRegistry) -> ImportResult
             result.problems.append(_problem_text(each, "its id is taken here"))
         else:
             _count_import(result, each, numbers[each.name])
+    for each in _withdrawn(versions, here, following, result):
+        result.notes.append(_problem_text(each, WITHDRAWN))
     return result
 
 
@@ -259,6 +295,59 @@ def _problem_text(version: SourceVersion, problem: str) -> str:
 async def import_schemas(client: Client, source: SourceRegistry) -> ImportResult:
     """Copy what the cluster lacks.  A version that it refuses does not stop the others."""
     versions, levels = await _read(source)
+    return await _import(client, source, versions, levels, following=())
+
+
+async def mirror_schemas(client: Client, source: SourceRegistry) -> ImportResult:
+    """As `import_schemas`, and let the subjects of mirror topics follow the source."""
+    # List these first.  A version that another command imports meanwhile would seem withdrawn.
+    here = {each.name: each for each in await client.list_schemas()}
+    versions, levels = await _read(source)
+    following = await _following(client, versions)
+    result = await _import(client, source, versions, levels, following)
+    for each in _withdrawn(versions, here, following, result):
+        try:
+            await client.delete_schemas(each.subject, each.version)
+        except (SchemaChangeRefused, SchemaNotFound, NotAuthorized) as error:
+            result.warnings.append(_problem_text(each, f"the source lacks it, but: {error}"))
+        else:
+            result.notes.append(_problem_text(each, WITHDRAWN))
+    return result
+
+
+def _withdrawn(
+    versions: list[SourceVersion],
+    here: Mapping[str, SchemaSubject],
+    following: Collection[str],
+    result: ImportResult,
+) -> list[SourceVersion]:
+    """Return the versions to mark as deleted, and warn of the others that the source lacks."""
+    numbers = _numbers_here(versions, here, following)
+    placed = {(each.subject, numbers[each.name]) for each in versions}
+    alive = {(each.subject, each.id) for each in versions if not each.deleted}
+    lacking = [
+        SourceVersion(name, number, schema_id, "")
+        for name, subject in here.items()
+        for number, schema_id in subject.versions.items()
+        if (name, schema_id) not in alive and (name, number) not in placed
+    ]
+    if kept := sorted({each.subject for each in lacking}.difference(following)):
+        result.warnings.append(
+            f"subjects {names_text(kept)} have versions here that the source does not show: "
+            "if it has withdrawn them, run `distlog schema delete` here"
+        )
+    # A version must go before those that it refers to.
+    lacking.sort(key=lambda each: each.id, reverse=True)
+    return [each for each in lacking if each.subject in following]
+
+
+async def _import(
+    client: Client,
+    source: SourceRegistry,
+    versions: list[SourceVersion],
+    levels: dict[str, str],
+    following: Collection[str],
+) -> ImportResult:
     before = {each.name: each for each in await client.list_schemas()}
     if not before and levels[""]:
         # Only an empty registry takes the source's default level.  Set it first, because after an
@@ -269,7 +358,7 @@ async def import_schemas(client: Client, source: SourceRegistry) -> ImportResult
     copied = []
     for name in sorted(levels.keys() - {"", *(each.subject for each in versions)}):
         result.problems.append(f"{name}: the registry lists this subject, but none of its versions")
-    numbers = _numbers_here(versions, before)
+    numbers = _numbers_here(versions, before, following)
     ids = {name: _ids_of(subject) for name, subject in before.items()}
     last_id = max((each.id for each in versions), default=0)
     # A subject -> its first version with an id that the source cannot have given.
@@ -285,7 +374,7 @@ async def import_schemas(client: Client, source: SourceRegistry) -> ImportResult
         for each in versions:
             here = before.get(each.subject, defaults)
             placed = _renumbered(each, numbers)
-            if placed.version != each.version:
+            if placed.version != each.version and each.subject not in following:
                 # A schema that was registered here, as after a failover, must stay the latest.
                 placed.deleted = each.deleted or first_own[each.subject] < placed.version
             is_present = ids.get(each.subject, {}).get(placed.version) == each.id

@@ -19,6 +19,7 @@ from distlog.mirror.report import MirrorReport
 from distlog.mirror.settings import copied_configs
 from distlog.mirror.values import (
     NO_TOPIC_ID,
+    ON_CONNECTION,
     GroupPosition,
     MirrorOptions,
     SourceFailed,
@@ -53,10 +54,13 @@ class FakeLog:
     end: int = 0
     # The offsets whose batches fail their checksums.
     damaged: set[int] = field(default_factory=set)
+    # The latest record of each offset, even if it was cut since.
+    written: dict[int, Stored] = field(default_factory=dict)
 
     def append(self, *records):
         for each in records:
             self.records[self.end] = each if isinstance(each, Stored) else Stored(each)
+            self.written[self.end] = self.records[self.end]
             self.end += 1
 
     def cut(self, start, end):
@@ -84,6 +88,8 @@ class FakeSource:
         self.has_topic_ids = True
         # Runs once, after the next fetch that finds a record.
         self.after_fetch = None
+        # Raise it to make the consumers connect again.
+        self.connection_count = 1
         self._ids = count()
 
     def create(self, name, partition_count=1, configs=()):
@@ -147,8 +153,10 @@ class FakeMessage:
 class FakeConsumer:
     """Reads like librdkafka: by the topic's name, and on beyond a damaged batch."""
 
-    def __init__(self, source):
+    def __init__(self, source, on_connection):
         self._source = source
+        self._on_connection = on_connection
+        self._connection_count = source.connection_count
         self._offsets = {}
         self._announced_ends = {}
 
@@ -166,6 +174,9 @@ class FakeConsumer:
     def consume(self, count, timeout_s):
         if self._source.is_down:
             return []
+        if self._connection_count != self._source.connection_count:
+            self._connection_count = self._source.connection_count
+            self._on_connection()
         messages = [message for each in self._offsets if (message := self._next(each))]
         if messages and self._source.after_fetch:
             self._source.after_fetch()
@@ -213,18 +224,20 @@ class Sites:
         self.schema_problems = []
         self.lines = []
 
-    def mirror(self, topics=None, groups=None, **options):
-        async def copy_schemas():
-            return self.schema_problems
+    async def copy_schemas(self):
+        return self.schema_problems
 
-        def new_consumer(_settings):
-            return FakeConsumer(self.source)
+    def mirror(self, topics=None, groups=None, **options):
+        def new_consumer(settings):
+            return FakeConsumer(self.source, settings.get(ON_CONNECTION))
 
         patterns = [None if each is None else re.compile(each) for each in (topics, groups)]
         reader = SourceReader(new_consumer, KafkaError.name, InlineWorker(), NONE)
         report = MirrorReport(self.clock, self.lines.append, self.lines.append)
         chosen = MirrorOptions(*patterns, **options)
-        return Mirror(self.client, self.source, reader, copy_schemas, chosen, self.clock, report)
+        return Mirror(
+            self.client, self.source, reader, self.copy_schemas, chosen, self.clock, report
+        )
 
     @asynccontextmanager
     async def running(self, **options):
@@ -240,8 +253,8 @@ class Sites:
         async with self.running(**options):
             await asyncio.sleep(duration_s)
 
-    async def promote(self, **options):
-        assert await Promotion(self.mirror(**options)).run() == []
+    async def promote(self, *, has_schemas=False, **options):
+        assert await Promotion(self.mirror(**options), has_schemas=has_schemas).run() == []
 
     async def fail_over(self, **options):
         mirror = self.mirror(**options)
@@ -276,14 +289,20 @@ def _nullable(value):
     return None if value is NULL else value
 
 
+@asynccontextmanager
+async def new_sites(seed, names=("n1",), **options):
+    cluster = SimulatedCluster(asyncio.get_running_loop(), seed, names=names, **options)
+    await cluster.start()
+    await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
+    async with client_of(cluster) as client:
+        yield Sites(cluster, client)
+    assert not cluster.failures, cluster.failures
+
+
 def simulated(story, seed=1, names=("n1",), **options):
     async def run():
-        cluster = SimulatedCluster(asyncio.get_running_loop(), seed, names=names, **options)
-        await cluster.start()
-        await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
-        async with client_of(cluster) as client:
-            await story(Sites(cluster, client))
-        assert not cluster.failures, cluster.failures
+        async with new_sites(seed, names, **options) as sites:
+            await story(sites)
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         runner.run(run())

@@ -1,6 +1,7 @@
 """`distlog mirror` follows a changing source, and stops a topic rather than copy it wrongly."""
 
 import asyncio
+from itertools import cycle
 from random import Random
 
 import pytest
@@ -14,7 +15,7 @@ from distlog.mirror.promotion import PromotionRefused
 from distlog.mirror.target import fetch_positions
 from distlog.records.partitions import TopicPartition
 from distlog.state.configs import MIRROR_SYNCED, TAKES_DEAD_LETTERS
-from tests.simulation.mirror.fake_source import TIME_MS, FakeLog, Stored, simulated
+from tests.simulation.mirror.fake_source import TIME_MS, FakeConsumer, FakeLog, Stored, simulated
 from tests.support.running import run_by
 
 HOUR_MS = 3_600_000
@@ -57,6 +58,8 @@ def test_copy_is_equal_after_faults(seed):
         async def write():
             for _ in range(200):
                 change_source(sites.source, random)
+                if random.random() < 0.2:
+                    sites.source.connection_count += 1
                 await asyncio.sleep(random.uniform(0, 0.5))
 
         async def run_commands():
@@ -135,39 +138,76 @@ async def test_truncated_source_stops_the_topic(sites, *, gap, grows_again):
     await sites.assert_equal("t")
 
 
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize(
+    "tail", [(b"instead",), (b"instead", b"later"), (None, b"later"), (None, None)]
+)
 @run_by(simulated)
-async def test_frozen_command_notices_a_source_that_has_gone_back(sites):
+async def test_new_connection_reveals_a_restored_source(sites, *, tail, is_restarted):
+    def restore():
+        log.cut(0, 1)
+        for value in tail:
+            if value:
+                log.append(value)
+            else:
+                log.end += 1
+        other.append(b"new")
+        sites.source.connection_count += 1
+
     log = sites.source.create("t")
     log.append(b"a", b"b")
     other = sites.source.create("other")
-    async with sites.running():
-        await asyncio.sleep(1)
-        log.cut(0, 1)
-        log.append(b"instead", b"later")
-        other.append(b"new")
-        asyncio.get_running_loop().advance(3)
-        await asyncio.sleep(11)
-    assert sites.count("topic t has stopped: the source has lost records") == 1
+    if is_restarted:
+        await sites.run(1)
+        restore()
+    else:
+        asyncio.get_running_loop().call_later(1, restore)
+    await sites.run()
+    assert sites.count("has lost records, for the record at offset 1 of partition 0") == 1
     assert await sites.values("t") == {0: b"a", 1: b"b"}
     await sites.assert_equal("other")
 
 
 @run_by(simulated)
-async def test_stall_in_each_assignment_stops_no_copy(sites, *, monkeypatch):
-    async def assign_and_stall(*arguments):
-        await assign(*arguments)
-        asyncio.get_running_loop().advance(3)
+async def test_frequent_connections_interrupt_no_topic(sites):
+    busy = sites.source.create("busy")
+    trimmed = sites.source.create("trimmed")
+    compacted = sites.source.create("compacted")
+    trimmed.append(b"a")
+    compacted.append(b"a")
+    async with sites.running():
+        await asyncio.sleep(1)
+        trimmed.cut(1, 1)
+        sites.source.by_name["compacted"].configs["cleanup.policy"] = "compact"
+        compacted.records.clear()
+        await asyncio.sleep(6)
+        for _ in range(30):
+            busy.append(b"a")
+            sites.source.connection_count += 1
+            await asyncio.sleep(0.4)
+        await sites.assert_equal("busy")
+        await asyncio.sleep(6)
+    assert not sites.count("interrupted")
+    assert not sites.count("stopped")
 
-    assign = reader.SourceReader.assign
-    monkeypatch.setattr(reader.SourceReader, "assign", assign_and_stall)
-    sites.source.create("t").append(b"a")
-    await sites.run(30)
+
+@run_by(simulated)
+async def test_connections_of_one_fetch_starve_no_copy(sites, *, monkeypatch):
+    def consume_and_reconnect(consumer, *arguments):
+        sites.source.connection_count += next(reconnections)
+        return consume(consumer, *arguments)
+
+    reconnections = cycle([0, 1])
+    consume = FakeConsumer.consume
+    monkeypatch.setattr(FakeConsumer, "consume", consume_and_reconnect)
+    sites.source.create("t").append(b"a", b"b", b"c")
+    await sites.run(1)
     await sites.assert_equal("t")
 
 
 @run_by(simulated)
 async def test_compacted_last_record_is_no_difference(sites):
-    log = sites.source.create("t")
+    log = sites.source.create("t", configs={"cleanup.policy": "compact"})
     log.append(b"a", b"b")
     await sites.run(1)
     del log.records[1]

@@ -5,7 +5,15 @@ import asyncio
 import pytest
 
 from distlog.errors import NotAuthorized
-from distlog.state.configs import MIRROR_PROMOTED, MIRROR_SOURCE
+from distlog.mirror.preview import preview
+from distlog.mirror.schema_ids import SKIPPED_ID_MAX
+from distlog.mirror.target import fetch_positions
+from distlog.state.configs import (
+    GROWS_FOR_DEAD_LETTERS,
+    MIRROR_PROMOTED,
+    MIRROR_SOURCE,
+    TAKES_DEAD_LETTERS,
+)
 from tests.simulation.mirror.fake_source import DISTLOG_ID, TIME_MS, Stored, simulated
 from tests.support.running import run_by
 
@@ -99,20 +107,104 @@ async def test_new_schemas_skip_the_lost_ids(sites):
     # After a practice failover, the import goes on.
     await client.configure_schemas("later", mode="IMPORT")
     await client.register_schema("later", '"long"', schema_id=2)
-    assert 1_000_000 < (await client.register_schema("new", '"string"')).schema_id <= 2_000_002
+    assert 2_000_000 < (await client.register_schema("new", '"string"')).schema_id <= 4_000_002
+
+
+async def import_id(client, schema_id):
+    await client.configure_schemas("high", mode="IMPORT")
+    await client.register_schema("high", '"int"', schema_id=schema_id)
+
+
+async def next_id(client):
+    return (await client.register_schema("new", '"string"')).schema_id
 
 
 @run_by(simulated)
-async def test_failover_goes_on_without_the_right_to_skip(sites):
+async def test_skip_begins_beyond_unlisted_ids(sites):
+    await import_id(sites.client, 9_000_000)
+    await sites.client.delete_schemas("high")
+    await sites.client.delete_schemas("high", permanent=True)
+    await sites.fail_over()
+    assert await next_id(sites.client) > 10_000_000
+
+
+@run_by(simulated, released=("n1",), version="0.8.0")
+async def test_older_node_skips_beyond_its_listed_ids(sites):
+    await import_id(sites.client, 9_000_000)
+    await sites.fail_over()
+    assert await next_id(sites.client) > 10_000_000
+
+
+@run_by(simulated)
+async def test_skips_leave_ids_for_new_schemas(sites):
+    await import_id(sites.client, SKIPPED_ID_MAX)
+    await sites.fail_over()
+    assert sites.count("too few are left")
+    assert await next_id(sites.client) == SKIPPED_ID_MAX + 1
+
+
+@pytest.mark.parametrize(("cluster_id", "has_schemas"), [("kafka", True), (DISTLOG_ID, False)])
+@run_by(simulated)
+async def test_other_promotions_skip_no_ids(sites, *, cluster_id, has_schemas):
+    sites.source.cluster_id = cluster_id
+    sites.source.create("t")
+    await sites.promote(has_schemas=has_schemas, groups="")
+    assert await next_id(sites.client) == 1
+
+
+@pytest.mark.parametrize("flag", ["--failover", "--promote"])
+@run_by(simulated)
+async def test_switch_goes_on_without_the_right_to_skip(sites, *, flag):
     async def refuse(subject, **_):
         raise NotAuthorized("mirror", "administer", subject, request_id="1")
 
+    async def switch():
+        if flag == "--promote":
+            await sites.promote(has_schemas=True, groups="")
+            assert not sites.count("--failover")
+        else:
+            await sites.fail_over()
+
+    sites.source.cluster_id = DISTLOG_ID
     sites.source.create("t")
     await sites.run(1)
     sites.client.configure_schemas = refuse
+    await switch()
+    assert sites.count(f"register none until another {flag} has skipped") == 1
+    assert MIRROR_SOURCE not in (await sites.client.describe_topic("t")).configs
+    del sites.client.configure_schemas
+    await switch()
+    assert await next_id(sites.client) > 1_000_000
+
+
+@run_by(simulated)
+async def test_last_trim_of_a_promotion_strands_no_group(sites):
+    async def trim():
+        log.cut(2, 3)
+        return []
+
+    log = sites.source.create("t")
+    log.append(b"a", b"b", b"c")
+    sites.source.commit("g", "t", 1, "note")
+    sites.copy_schemas = trim
+    await sites.promote()
+    assert await fetch_positions(sites.client, "g") == {("t", 0): (2, "note")}
+    assert sites.count("group 'g': raised from 1 to 2 in partition 0 of t") == 1
+
+
+@run_by(simulated)
+async def test_worker_starts_after_a_failover(sites):
+    marks = {TAKES_DEAD_LETTERS: "true", GROWS_FOR_DEAD_LETTERS: "true"}
+    sites.source.create("t", configs={TAKES_DEAD_LETTERS: "false"}).append(b"job")
+    sites.source.create("t.dead", configs=marks)
+    assert await preview(sites.mirror(groups="")) == []
+    assert sites.count("will repeat the finished jobs") == 1
+    await sites.run()
     await sites.fail_over()
-    assert sites.count("new schemas may get ids that the source has given to others") == 1
-    assert await sites.client.produce("t", b"new") == 0
+    async with sites.client.queue("t", group="workers") as jobs:
+        assert (await anext(jobs)).value == b"job"
+    assert (await sites.client.describe_topic("t.dead")).configs.items() >= marks.items()
+    assert TAKES_DEAD_LETTERS not in (await sites.client.describe_topic("t")).configs
 
 
 @run_by(simulated)

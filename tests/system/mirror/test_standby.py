@@ -106,7 +106,9 @@ async def test_standby_takes_over(make_cluster):
     async with Client(old.addresses) as source, Client(new.addresses) as standby:
         await fill(source, old_brokers)
         plan = await distlog(*command, "--dry-run")
-        assert (plan.code, plan.error) == (0, ""), plan
+        assert plan.code == 0, plan
+        (warning,) = plan.error.splitlines()
+        assert "will repeat the finished jobs" in warning
         assert b"topic payments: 1 partition, 4 offsets; read by 'billing'" in plan.output
         assert b"are not copied: 'jobs'" in plan.output
         assert b"schemas: 1 new version" in plan.output
@@ -153,6 +155,12 @@ async def test_standby_takes_over(make_cluster):
         assert (await standby.describe_topic("orders")).retention_age_ms == 86_400_000
         assert (await standby.describe_topic("users")).is_compacted
         assert (await standby.describe_schemas("orders-value")).versions == {1: 1}
+        limit = ["topic", "configure", "orders", "--retention-size", "1", *server]
+        remedy = ["--unset", "distlog.mirror.promoted.ms"]
+        warning = (await distlog(*limit)).error
+        assert "exceed the retention size" in warning
+        assert " ".join(remedy) in warning
+        assert (await distlog(*limit, *remedy)).error == ""
 
 
 async def test_promotion_keeps_the_metadata_of_offsets(make_cluster):

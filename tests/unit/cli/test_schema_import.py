@@ -15,11 +15,13 @@ from distlog.cli.admin.schema_import import (
     SourceRegistry,
     SourceVersion,
     import_schemas,
+    mirror_schemas,
     preview_import,
 )
 from distlog.errors import SchemaInvalid
 from distlog.mirror.schema_ids import skip_schema_ids
 from tests.support.grpc_server import serve
+from tests.support.mirrored import MIRROR_CONFIGS
 from tests.unit.schemas.samples import record
 
 URL = "http://127.0.0.1"
@@ -146,7 +148,7 @@ def test_reused_version_keeps_both_ids():
             SourceVersion("whole", 1, 4, whole, references=[SourceReference("Part", "part", 1)]),
         ]
         plan = await preview_import(client, source)
-        assert await import_schemas(client, source) == plan
+        assert await mirror_schemas(client, source) == plan
         assert (plan.imported, len(plan.notes), plan.problems) == (3, 2, [])
         again = await import_schemas(client, source)
         assert (again.present, again.notes, again.problems) == (3, [], [])
@@ -187,5 +189,61 @@ def test_id_with_another_meaning_is_reported():
         assert (result.present, result.imported) == (1, 0)
         assert "another schema has its id here" in result.problems[0]
         assert "refers to a version that is not copied" in result.problems[1]
+
+    with_registry(story)
+
+
+def two_versions(subject):
+    return [SourceVersion(subject, 1, 1, '"int"'), SourceVersion(subject, 2, 2, '"long"')]
+
+
+def test_only_listed_subjects_of_mirrors_lose_versions():
+    async def story(client, source):
+        await client.create_topic("mirror", configs=MIRROR_CONFIGS)
+        await client.create_topic("live")
+        kept = ["live-value", "mirror", "mirror-key"]
+        source.held = [each for name in (*kept, "mirror-value") for each in two_versions(name)]
+        await mirror_schemas(client, source)
+        source.held = [two_versions(name)[0] for name in ("live-value", "mirror", "mirror-value")]
+        assert (await import_schemas(client, source)).notes == []
+        plan = await preview_import(client, source)
+        assert await mirror_schemas(client, source) == plan
+        (note,) = plan.notes
+        assert note.startswith("version 2 of mirror-value (id 2): the source lacks it")
+        (warning,) = plan.warnings
+        assert all(repr(name) in warning for name in kept)
+        deleted = {each.name: each.deleted_versions for each in await client.list_schemas()}
+        assert deleted == {name: {} for name in kept} | {"mirror-value": {2: 2}}
+
+    with_registry(story)
+
+
+def test_withdrawn_version_can_return():
+    async def story(client, source):
+        await client.create_topic("t", configs=MIRROR_CONFIGS)
+        for count in (2, 1, 2, 2, 1):
+            source.held = two_versions("t-value")[:count]
+            result = await mirror_schemas(client, source)
+            assert (result.problems, result.warnings) == ([], [])
+            assert (await client.get_schema("t-value")).schema_id == count
+            assert (await client.get_schema(schema_id=2)).text == '"long"'
+        assert (await client.describe_schemas("t-value")).deleted_versions == {2: 2, 3: 2}
+
+    with_registry(story)
+
+
+def test_slow_command_keeps_the_import_of_another():
+    async def story(client, source):
+        def read_slowly():
+            asyncio.run_coroutine_threadsafe(mirror_schemas(client, source), loop).result()
+            return source.held[:1], {"": ""}
+
+        loop = asyncio.get_running_loop()
+        await client.create_topic("t", configs=MIRROR_CONFIGS)
+        source.held = two_versions("t-value")
+        slow = Registry()
+        slow.everything = read_slowly
+        await mirror_schemas(client, slow)
+        assert (await client.get_schema("t-value")).version == 2
 
     with_registry(story)

@@ -1,0 +1,186 @@
+"""Two sites fail over, back, and over again, under a random load.  After each switch:
+
+- each offset holds the source's record, or none;
+- each group reads all copied records that it had not committed;
+- no schema id has two meanings.
+
+Both sites are simulated clusters.  librdkafka cannot reach them, so a `FakeSource` has the records
+and the offsets of the active one.
+"""
+
+import asyncio
+import json
+from contextlib import suppress
+from itertools import count
+from random import Random
+
+import pytest
+
+from distlog.cli.admin import schema_import
+from distlog.cli.admin.schema_import import SourceRegistry, SourceVersion, mirror_schemas
+from distlog.errors import SchemaNotFound, TopicNotFound
+from distlog.mirror.target import fetch_positions
+from tests.simulation.mirror.fake_source import DISTLOG_ID, FakeSource, new_sites, simulated
+
+TOPICS = ("a", "b")
+PARTITIONS = [(topic, number) for topic in TOPICS for number in range(2)]
+GROUPS = ("g", "h")
+# The command's login cannot see this subject at the source.
+HIDDEN = "hidden"
+SUBJECTS = ("a-value", "b-value", "without-topic", HIDDEN)
+
+
+class Story:
+    def __init__(self, random, first):
+        self.random = random
+        self.client = first.client
+        self.source = FakeSource()
+        self.source.cluster_id = DISTLOG_ID
+        for topic in TOPICS:
+            self.source.create(topic, 2)
+        for topic, number in PARTITIONS:
+            for group in GROUPS:
+                self.source.commit(group, topic, 0, partition=number)
+        # The text of each schema id that any site has given.
+        self.meanings = {}
+        self.serials = count()
+
+    def log_of(self, topic, number):
+        return self.source.by_name[topic].logs[number]
+
+    # --- The load ---
+
+    async def work(self, step_count):
+        for _ in range(step_count):
+            step = self.random.choice([self.write, self.transact, self.commit, self.trim])
+            step(self.random.choice(PARTITIONS))
+            if self.random.random() < 0.06:
+                await self.random.choice([self.register, self.withdraw])()
+            await asyncio.sleep(self.random.uniform(0, 0.1))
+
+    def write(self, partition):
+        self.log_of(*partition).append(b"%d" % next(self.serials))
+
+    def transact(self, read):
+        commits = self.random.random() < 0.6
+        for partition in self.random.sample(PARTITIONS, 2):
+            if commits:
+                self.write(partition)
+            # A marker, or aborted records.
+            self.log_of(*partition).end += self.random.randrange(3)
+        if commits:
+            self.commit(read)
+
+    def commit(self, partition):
+        group = self.random.choice(GROUPS)
+        topic, number = partition
+        before = self.source.positions[group][partition].offset
+        offset = self.random.randint(before, self.log_of(*partition).end)
+        self.source.commit(group, topic, offset, partition=number)
+
+    def trim(self, partition):
+        log = self.log_of(*partition)
+        log.cut(min(self.source.positions[each][partition].offset for each in GROUPS), log.end)
+
+    async def register(self):
+        field = {"name": f"f{next(self.serials)}", "type": "int", "default": 0}
+        text = json.dumps({"type": "record", "name": "R", "fields": [field]})
+        found = await self.client.register_schema(self.random.choice(SUBJECTS), text)
+        assert self.meanings.setdefault(found.schema_id, text) == text, "an id has two meanings"
+
+    async def withdraw(self):
+        subject = await self.client.describe_schemas(self.random.choice(SUBJECTS))
+        if len(subject.versions) > 1:
+            number = self.random.choice(sorted(subject.versions))
+            await self.client.delete_schemas(subject.name, number)
+            if self.random.random() < 0.7:
+                await self.client.delete_schemas(subject.name, number, permanent=True)
+
+    async def read_registry(self, _registry):
+        versions = []
+        for subject in await self.client.list_schemas():
+            if subject.name != HIDDEN:
+                ids = {**subject.versions, **subject.deleted_versions}
+                for number, schema_id in sorted(ids.items()):
+                    found = SourceVersion(subject.name, number, schema_id, self.meanings[schema_id])
+                    found.deleted = number in subject.deleted_versions
+                    versions.append(found)
+        return versions, {"": ""}
+
+    # --- Switching ---
+
+    async def switch_to(self, standby, *, is_planned):
+        async def copy_schemas():
+            registry = SourceRegistry("http://127.0.0.1", "", 1)
+            problems = (await mirror_schemas(standby.client, registry)).problems
+            assert not problems
+            return problems
+
+        for topic in TOPICS:
+            with suppress(TopicNotFound):
+                await standby.client.delete_topic(topic)
+        standby.source = self.source
+        standby.copy_schemas = copy_schemas
+        # The first run is long enough to copy the groups.
+        for step_count in (160, self.random.randrange(200), self.random.randrange(5, 120)):
+            async with standby.running():
+                await self.work(step_count)
+        await self.register()
+        if is_planned:
+            await standby.promote(has_schemas=True)
+            await self.check_nothing_lost(standby)
+        else:
+            await standby.fail_over()
+        assert not standby.count("has stopped"), standby.lines
+        for partition in PARTITIONS:
+            await self.take_over(standby, partition)
+        self.client = standby.client
+        await self.register()
+        for schema_id, text in self.meanings.items():
+            with suppress(SchemaNotFound):
+                found = await self.client.get_schema(schema_id=schema_id)
+                assert json.loads(found.text) == json.loads(text), "an id has two meanings"
+
+    async def check_nothing_lost(self, standby):
+        for topic in TOPICS:
+            await standby.assert_equal(topic)
+            there = (await self.client.describe_schemas(f"{topic}-value")).versions
+            here = (await standby.client.describe_schemas(f"{topic}-value")).versions
+            if there:
+                assert set(here.values()) <= set(there.values()), "a withdrawn version is alive"
+                assert here[max(here)] == there[max(there)]
+
+    async def take_over(self, standby, partition):
+        """Check the copy of a partition, and make it the source."""
+        topic, number = partition
+        log = self.log_of(*partition)
+        here = (await standby.client.describe_topic(topic)).partitions[number]
+        start = int(here.start_offset)
+        end = int(here.high_watermark)
+        assert start <= log.start
+        copied = await standby.records(topic, number)
+        assert copied == {offset: log.written[offset][:4] for offset in copied}
+        assert {offset for offset in log.records if offset < end} <= copied.keys()
+        for group in GROUPS:
+            offset = (await fetch_positions(standby.client, group))[partition].offset
+            # Out of range, Kafka's consumers skip to the end.
+            assert start <= offset <= end, "a group is out of range"
+            committed = self.source.positions[group][partition].offset
+            assert not [each for each in copied if committed <= each < offset]
+            self.source.commit(group, topic, offset, partition=number)
+        log.records = {offset: log.written[offset] for offset in copied}
+        log.written = dict(log.records)
+        log.cut(start, end)
+
+
+@pytest.mark.seeds(40, sample=4)
+def test_switches_skip_no_work(seed, monkeypatch):
+    async def run(first):
+        story = Story(Random(seed), first)
+        monkeypatch.setattr(schema_import, "_read", story.read_registry)
+        async with new_sites(seed + 1) as second, new_sites(seed + 2) as rebuilt:
+            await story.switch_to(second, is_planned=False)
+            await story.switch_to(rebuilt if seed % 2 else first, is_planned=True)
+            await story.switch_to(second, is_planned=False)
+
+    simulated(run, seed)
