@@ -34,7 +34,7 @@ from distlog.records.block import (
     split_exactly,
 )
 from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
-from distlog.records.kafka.reading import has_gaps, is_gap, records_from
+from distlog.records.kafka.reading import has_gaps, is_gap, lone_record, records_from
 
 Read = TypeVar("Read")
 
@@ -308,9 +308,10 @@ class Run:
             for row in self._rows_from(offset):
                 base_offset, record_count, attributes, timestamp_ms, _, frames = row
                 if attributes & ATTRIBUTE_KAFKA:
-                    found, size, _ = records_from(row, offset, sys.maxsize)
+                    if not (found := lone_record(row)):
+                        found, size, _ = records_from(row, offset, sys.maxsize)
+                        unpacked_size += size
                     records += _from_kafka(found, offset_type)
-                    unpacked_size += size
                 elif attributes & ATTRIBUTE_STRUCTURED:
                     for number, data in enumerate(split_exactly(frames, record_count), base_offset):
                         records.append(structured_record(offset_type(number), data, timestamp_ms))

@@ -12,7 +12,7 @@ from distlog.records.kafka.packing import packed
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.gaps import numbered_block
 
-KINDS = ("plain", "keyed", "nulls", "packed", "xx", "--", "-r-r-")
+KINDS = ("plain", "keyed", "nulls", "packed", "x", "xx", "r", "-", "--", "-r-r-")
 
 
 def small_blocks(random: Random, block_count: int) -> list[Block]:

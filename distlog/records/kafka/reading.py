@@ -11,6 +11,7 @@ Such offsets are a *gap*:
 
 from __future__ import annotations
 
+import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -57,6 +58,9 @@ RUN_COUNT = 8
 RUN_COST = 3
 # Decoding this many records one by one takes as long as decoding a usual batch at once.
 LAZY_COUNT_MAX = 64
+# The prefix of a frame, and the fields of HEADER that `lone_record` needs.
+LONE_HEADER = struct.Struct(">8s21xhiq22xi")
+NOT_LONE = CODEC_MASK | CONTROL | LOG_APPEND_TIME
 SIZES_WRONG = "the sizes of its records do not add up"
 
 
@@ -289,7 +293,24 @@ def records_from(stored: StoredRecords, offset: int, size_max: int) -> ReadRecor
             records += found
             size = size + len(unpacked.data)
             next_offset = end
-    return tuple.__new__(ReadRecords, (records, size, next_offset))
+    return ReadRecords(records, size, next_offset)
+
+
+def lone_record(stored: StoredRecords) -> list[KafkaRecord]:
+    """Return the record of a stored batch that has only one, uncompressed; otherwise no record.
+
+    Such a batch is what a single write leaves, and this reads it faster than `records_from`.
+    """
+    frames = stored.frames
+    if stored.record_count != 1 or len(frames) < LONE_HEADER.size:
+        return []
+    prefix, attributes, last_delta, timestamp_ms, record_count = LONE_HEADER.unpack_from(frames)
+    if attributes & NOT_LONE or last_delta or record_count != 1:
+        return []
+    if prefix != PREFIX.pack(len(frames) - PREFIX_SIZE):
+        return []
+    records, _ = read_records(bytes(frames), LONE_HEADER.size, 1, stored.base_offset, timestamp_ms)
+    return records
 
 
 def records_if(

@@ -118,8 +118,13 @@ def _read_record(
         raise _Malformed(f"its size is {size}, and {len(data) - start} bytes follow")
     if data[start] > ATTRIBUTES_MAX:
         raise _Malformed(f"unknown attributes {data[start]:#x}")
-    delta, position = _varint(data, start + 1, TIME_GROUPS)
-    offset, position = _varint(data, position)
+    if data[start + 1] or data[start + 2]:
+        delta, position = _varint(data, start + 1, TIME_GROUPS)
+        offset, position = _varint(data, position)
+    else:
+        # The first record of a batch.
+        delta = offset = 0
+        position = start + 3
     key, position = _bytes(data, position, end)
     value, position = _bytes(data, position, end)
     header_count, position = _varint(data, position)

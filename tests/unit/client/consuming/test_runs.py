@@ -15,10 +15,12 @@ from distlog.client import batches
 from distlog.client.batches import batch_of
 from distlog.errors import AnswerInvalid, Unreachable
 from distlog.records.block import ATTRIBUTE_KAFKA, Block, crc32c
+from distlog.records.kafka.header import CONTROL, LOG_APPEND_TIME, TRANSACTIONAL
 from distlog.records.kafka.packing import packed
 from distlog.records.partitions import TopicPartition
 from distlog.server.grpc import rendering
 from distlog.server.grpc.rendering import runs_of, serialized_run
+from tests.support.gaps import sparse_batch
 from tests.support.runs import small_blocks, stored_batches
 
 BLOCKS = small_blocks(Random(1), 60)
@@ -197,3 +199,12 @@ def test_each_checksum_is_verified():
 def test_runs_have_limits(values, lengths):
     stored = stored_batches(list(map(Block.from_records, values)))
     assert list(map(len, runs_of(stored))) == lengths
+
+
+@pytest.mark.parametrize("attributes", [0, LOG_APPEND_TIME, TRANSACTIONAL, CONTROL])
+def test_single_kafka_record_obeys_its_header(attributes):
+    block = Block.from_kafka(sparse_batch({0: (b"", None)}, 1, attributes))
+    run = batch_of(serialized_run(stored_batches([block, block])), "n1", 0, None)
+    records, stop = run.decode_from(0)
+    assert list(records) == [record for batch in run.split() for record in batch.records()]
+    assert stop == 2
