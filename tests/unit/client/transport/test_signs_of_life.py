@@ -98,16 +98,25 @@ async def test_reader_gets_a_batch_that_holds_up_the_signs(server, *, monkeypatc
     def slow_signs(write):
         async def write_slowly(message):
             if len(message) > 100:
-                await asyncio.sleep(1.7 * TIMEOUT_S)
+                await is_prolonged.wait()
             await write(message)
 
         return signs_of_life.signs_of_life(write_slowly)
 
+    def watch_delay(stream, timeout_s, late_s):
+        is_explained = explains_delay(stream, timeout_s, late_s)
+        if is_explained:
+            is_prolonged.set()
+        return is_explained
+
+    # The batch arrives only on a stream that waits beyond its usual timeout.
+    is_prolonged = asyncio.Event()
+    explains_delay = streams.BatchStream._explains_delay
+    monkeypatch.setattr(streams.BatchStream, "_explains_delay", watch_delay)
     monkeypatch.setattr(consume, "signs_of_life", slow_signs)
     monkeypatch.setattr(partition_reader, "SIGN_TIMEOUT_S", TIMEOUT_S)
     monkeypatch.setattr(Line, "explains_delay", lambda *_: False)
     await server.node.append(bytes(200))
-    failures = []
-    async with client_at(server, failures) as client:
+    async with client_at(server, []) as client:
         records = client.consume(end=end, record_timeout_s=0.7 * TIMEOUT_S)
         assert (await anext(records)).value == bytes(200)
