@@ -834,9 +834,9 @@ class GroupSession:
             loss = losses_by_serial[first_serial]
             logger.warning(
                 "a consumer raises the error of a record that may be a result, because %s: to get "
-                "past its input, flush, store that input elsewhere, and then call commit(); give "
-                "records that are no results a client of their own (see 'Failed results' in the "
-                "manual) group=%r problem=%s",
+                "past its input, flush, store that input elsewhere, finish the other records in "
+                "work, and then call commit(); give optional records a client of their own (see "
+                "'Failed results' in the manual) group=%r problem=%s",
                 loss.why_unhandled([self._inputs]),
                 self.group,
                 loss.error,
