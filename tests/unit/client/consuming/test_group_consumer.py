@@ -398,3 +398,12 @@ def test_client_closes_even_if_leave_fails(
 
     tried(distlog, body)
     assert caplog.text.count("LeaveGroup failed") == PARTITION_COUNT
+
+
+@also_relayed
+def test_backlog_of_single_writes_keeps_its_times(distlog: Cluster) -> None:
+    topic = distlog.topic
+    with SyncClient(distlog.address) as log:
+        offsets = [log.produce(topic, b"value", key=key) for key in (None, b"", b"key") * 3]
+        stored = [log.read(topic, offset) for offset in offsets]
+        assert list(log.consume(topic, group=topic, end="latest")) == stored
