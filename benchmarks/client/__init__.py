@@ -1,5 +1,7 @@
 """Programs that measure the Python client.
 
+ordinary      ordinary programs, beside confluent-kafka and aiokafka; writes the README's
+              table; `ordinary_clients` has the loops
 speed         latency and throughput, beside etcd and an earlier release; writes a table of
               docs/operate/performance.md
 clients       the other ways in which one client writes and reads; `embedded` is one of its sections

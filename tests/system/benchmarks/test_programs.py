@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import pytest
 
-from benchmarks.client import clients, frames, many_clients, one_address, speed
+from benchmarks.client import clients, frames, many_clients, one_address, ordinary, speed
 from benchmarks.harness import cluster
 from benchmarks.harness.program import Bench, Section
 from benchmarks.harness.releases import Version
@@ -38,6 +38,7 @@ SECTIONS = {
     "schemas-registrations": schemas.registrations,
     "console-records": console.records,
     "console-large": console.large,
+    **{f"ordinary-{name}": section for name, section in ordinary.SECTIONS.items()},
     "frames-scan": frames.scan,
     "clients-compression": clients.compression,
     "rebalance-consumer": rebalance.SECTIONS["consumer"],
