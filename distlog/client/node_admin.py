@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 
 import grpc.aio
@@ -11,6 +12,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import membership_of, node_status_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, problem_of, read_error, write_error
+from distlog.client.transport.connections import IDENTIFY_TIMEOUT_S, Connections
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
 from distlog.client.values import Membership, NodeStatus
@@ -23,10 +25,16 @@ CONFIRM_TIMEOUT_S = 5.0
 async def status_of_node(node: RemoteNode) -> NodeStatus:
     """Return a node's status.  Raises its refusal, or Unreachable."""
     try:
-        response = await node.cluster.Status(log_pb2.StatusRequest(), timeout=ASK_TIMEOUT_S)
+        response = await node.cluster.Status(log_pb2.StatusRequest(), timeout=_timeout_s(node))
     except grpc.aio.AioRpcError as error:
         raise read_error(error, str(node.name)) from None
     return node_status_of(response)
+
+
+def _timeout_s(node: RemoteNode) -> float:
+    """Return the time for a question, with that for the handshakes of a new connection."""
+    must_connect = isinstance(node.connections, Connections) and not node.connections.is_ready
+    return IDENTIFY_TIMEOUT_S if must_connect else ASK_TIMEOUT_S
 
 
 async def produce_at_node(
@@ -43,14 +51,14 @@ async def produce_at_node(
 async def membership_of_node(node: RemoteNode) -> Membership:
     """Return the members as a node sees them.  Raises its refusal, or Unreachable."""
     try:
-        response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S)
+        response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=_timeout_s(node))
     except grpc.aio.AioRpcError as error:
         raise read_error(error, str(node.name)) from None
     return membership_of(response)
 
 
 async def servers_at(
-    routing: Routing, address: str, timeout_s: float = ASK_TIMEOUT_S
+    routing: Routing, address: str, timeout_s: float = IDENTIFY_TIMEOUT_S
 ) -> log_pb2.GetServersResponse:
     """Ask whichever node answers at an address, without a login.  Raises Unreachable."""
     try:
@@ -60,6 +68,24 @@ async def servers_at(
     except grpc.aio.AioRpcError as error:
         raise Unreachable(address, problem_of(error)) from None
     return response
+
+
+async def connect_to_any(routing: Routing, timeout_s: float) -> bool:
+    """Connect to all given addresses until a node answers, and tell whether one has."""
+    asked = [
+        asyncio.create_task(servers_at(routing, address, timeout_s))
+        for address in routing.book.given
+    ]
+    try:
+        for answer in asyncio.as_completed(asked):
+            with contextlib.suppress(Unreachable):
+                await answer
+                return True
+        return False
+    finally:
+        for task in asked:
+            task.cancel()
+        await asyncio.gather(*asked, return_exceptions=True)
 
 
 async def leave_cluster(routing: Routing, node: RemoteNode, timeout_s: float) -> str:

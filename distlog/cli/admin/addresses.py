@@ -24,6 +24,7 @@ from distlog.client.admin import routing_of
 from distlog.client.node_admin import servers_at
 from distlog.client.responses import servers_of
 from distlog.client.transport.address_book import Advertiser
+from distlog.client.transport.connections import IDENTIFY_TIMEOUT_S
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import ADDRESS_COUNT_MAX, ASK_TIMEOUT_S, Routing
 from distlog.client.transport.shards import view_of
@@ -94,7 +95,8 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
     async def ask(place: str) -> tuple[str, str]:
         node = routing.pool.separate_node(place, known_as="" if place == address else name)
         try:
-            answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=ASK_TIMEOUT_S)
+            request = log_pb2.GetServersRequest()
+            answer = await node.log.GetServers(request, timeout=IDENTIFY_TIMEOUT_S)
         except AioRpcError:
             return place, ""
         finally:

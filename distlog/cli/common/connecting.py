@@ -42,7 +42,7 @@ async def connected(
     """Open a client for the cluster at `--server`; close it at the end.
 
     `timeout_s` is the deadline of each call.  Raises Unreachable if no node answers at first within
-    that time, or within `first_contact_timeout_s` if that is shorter.
+    that time, or within `first_contact_timeout_s` if that is shorter.  See `reach`.
     """
     addresses = server_addresses(namespace)
     identity = identity_of(namespace)
@@ -57,7 +57,7 @@ async def connected(
         **identity,
         on_retry=waiting.failed,
     ) as client:
-        await reach(client, min(timeout_s, first_contact_timeout_s))
+        await reach(client, timeout_s, first_contact_timeout_s)
         yield client
 
 
@@ -159,15 +159,30 @@ def identity_of(namespace: argparse.Namespace) -> dict[str, Any]:
     }
 
 
-async def reach(client: Client, timeout_s: float) -> None:
-    """Return when a node answers, whether there is a leader or not."""
+async def reach(client: Client, timeout_s: float, retry_for_s: float) -> None:
+    """Return when a node answers, whether there is a leader or not.
+
+    Silent nodes get a second, longer attempt even after `retry_for_s`: a distant node or a slow
+    name server needs more time than the client's first question has.
+    """
+    from distlog.client.admin import routing_of
+    from distlog.client.node_admin import connect_to_any
+    from distlog.client.transport.connections import SILENCE_MIN_S
+
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + timeout_s
+    began_at = loop.time()
+    deadline = began_at + min(timeout_s, retry_for_s)
+    may_be_distant = True
     is_noted = False
     while True:
         try:
             await client.servers()
         except Unreachable as error:
+            if may_be_distant and SILENCE_MIN_S <= loop.time() - began_at < timeout_s:
+                may_be_distant = False
+                wait_s = min(timeout_s, FIRST_CONTACT_TIMEOUT_S)
+                if await connect_to_any(routing_of(client), wait_s):
+                    continue
             if loop.time() >= deadline:
                 raise
             if not is_noted:

@@ -9,10 +9,14 @@ import pytest
 from distlog.cli.common import connecting
 from distlog.cli.common.connecting import SERIES_GAP_S, SILENCE_MAX_S, WaitNotice
 from distlog.cli.records import produce
+from distlog.client import Client
+from distlog.client.members import members_at
+from distlog.client.transport.routing import ASK_TIMEOUT_S
 from distlog.errors import NoLeader, Unreachable
 from tests.support.commands import parsed
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
+from tests.unit.client.transport.forwarder import Forwarder
 
 NO_LEADER = NoLeader(problem="an election is under way", retry_delay_s=1.0)
 
@@ -74,3 +78,17 @@ def test_wait_for_unformed_cluster_is_explained(
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith("distlog: waiting for a leader: 1 node answered")
     assert line.endswith(reason)
+
+
+@pytest.mark.slow
+async def test_single_questions_reach_a_distant_node() -> None:
+    """The handshakes of each new connection take longer than the client's first question may."""
+    async with FakeCluster(node_count=1) as cluster, Forwarder(cluster.addresses[0]) as network:
+        cluster.nodes[0].address = network.address
+        network.handshake_s = 1.1 * ASK_TIMEOUT_S
+        async with Client(network.address) as client:
+            await connecting.reach(client, timeout_s=5, retry_for_s=0)
+            (server,) = await client.servers()
+        async with Client(network.address) as client:
+            assert (await client.node_status(network.address)).node_id == server.node_id
+        assert server.node_id in await members_at(network.address)
