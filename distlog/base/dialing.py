@@ -38,13 +38,18 @@ async def dial(
         random: Shuffles the addresses; None keeps the resolver's order.
         tls: `ssl` and `server_hostname`, as for asyncio.
     """
-    addresses = await _resolve(host, port)
-    if random is not None:
-        random.shuffle(addresses)
-    connected = await _first_of(addresses)
+    connected = await connected_socket(host, port, random)
     with contextlib.suppress(AttributeError, OSError):
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, send_timeout_ms)
     await asyncio.get_running_loop().create_connection(lambda: protocol, sock=connected, **tls)
+
+
+async def connected_socket(host: str, port: int, random: Random | None = None) -> socket.socket:
+    """As `dial`, but return the bare socket."""
+    addresses = await _resolve(host, port)
+    if random is not None:
+        random.shuffle(addresses)
+    return await _first_of(addresses)
 
 
 async def _resolve(host: str, port: int) -> list[Any]:

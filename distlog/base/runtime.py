@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from distlog.base.addresses import is_wildcard
+from distlog.base.dialing import connected_socket
 from distlog.base.disk import DiskFile
 from distlog.base.kernel_sync import KernelSync
 from distlog.base.threads import run_in_threads
@@ -265,7 +266,8 @@ class TcpNetwork:
     async def connect(
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
     ) -> None:
-        await asyncio.get_running_loop().create_connection(protocol_factory, host, port)
+        connected = await connected_socket(host.encode("idna").decode(), port)
+        await asyncio.get_running_loop().create_connection(protocol_factory, sock=connected)
 
     def identity_problem(self, transport: asyncio.BaseTransport, node_id: str | None) -> str | None:
         return None

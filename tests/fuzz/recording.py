@@ -25,6 +25,7 @@ from distlog.cluster.snapshot.messages import encode as encode_file
 from distlog.cluster.transport.connection import FrameDecoder, encode_frame, encode_message
 from distlog.cluster.transport.handshake import (
     PROTOCOL_VERSION,
+    Alive,
     Greeting,
     Hello,
     Refused,
@@ -153,6 +154,7 @@ def recorded() -> Recording:
     recording.consensus += [new_members(recording, count) for count in range(1, 4)]
     # A healthy cluster does not send these.
     recording.control.append(encode_message(Refused("this cluster has another name")))
+    recording.control.append(encode_message(Alive(rival=1, copy=2)))
     recording.consensus += [
         encode_frame(Channel.RAFT, 0, messages.encode(CheckpointNeeded(recording.term, index)))
         for index in (1, 10, 1 << 40)

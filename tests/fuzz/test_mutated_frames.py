@@ -177,7 +177,9 @@ class Attack:
                 if not is_framed and self.source.random() < 0.1:
                     # A peer that has not identified itself.
                     stream = raw(self.recording.control, self.source)
-                    await self._strike(victim, victim.wire(), Judge(self.recording), stream)
+                    stranger = victim.wire()
+                    await self._strike(victim, stranger, Judge(self.recording), stream)
+                    stranger.lose()
                 else:
                     if wire.is_closed:
                         wire, judge = self._greeted(victim)
@@ -333,6 +335,8 @@ def test_refused_frames_leak_no_memory() -> None:
         refused = 0
         for _ in range(6):
             refused += await refuse_many(victim, recording, source, 400)
+            # The loop may keep the cancelled timer of each handshake until it is due.
+            await loop.pass_time(PeerLimits().handshake_deadline_s)
             gc.collect()
             sizes.append(tracemalloc.get_traced_memory()[0])
         victim.abandon()
@@ -374,5 +378,6 @@ async def refuse_many(victim: Victim, recording: Recording, source: Random, coun
             wire.lose()
             await victim.settle()
         await victim.loop.pass_time(0.01)
+    wire.lose()
     assert victim.state() == before
     return victim.closures - closures

@@ -102,8 +102,10 @@ class Wire(asyncio.Transport):
             self._protocol.data_received(data)
 
     def lose(self) -> None:
-        """Hang up on the victim."""
-        self.close()
+        """Hang up on the victim, which notices that before the next process greets."""
+        if not self.is_closed:
+            self.is_closed = True
+            self._protocol.connection_lost(None)
 
     # --- Called by the victim ---------------------------------------------------------------------
 

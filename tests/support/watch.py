@@ -37,6 +37,8 @@ class Watch:
         self._failures = failures
         # The limit of the replicated time.
         self.time_max_ms = float("inf")
+        # The machines with a copy of a member's disk.  They count for no majority.
+        self.copies: set[str] = set()
         # Term -> its observed leader.
         self.leaders: dict[int, str] = {}
         # (raft index, term) -> (checksum of the payload, term of the entry before).
@@ -156,7 +158,9 @@ class Watch:
     def _durable(self, raft_index: int, term: int, configuration: Configuration) -> tuple[int, int]:
         """Return how many voters have an entry durably, and the number of voters."""
         present = {
-            _identity(replica): self._journals[name] for name, replica in self._groups.items()
+            _identity(replica): self._journals[name]
+            for name, replica in self._groups.items()
+            if name not in self.copies
         }
         voters = {**self._lost, **present}
         durable = sum(

@@ -148,7 +148,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 # A Greeting must be answered with `accept` (after `greet`, if not done yet), `refuse` or `close`.
 # Refused means that the far end does not accept this node; the connection is closed.
-Event = Greeting | VersionDiffers | HandshakeFinished | Refused | Frame | Violated
+Event = Greeting | VersionDiffers | HandshakeFinished | Refused | Alive | Frame | Violated
 
 
 class MalformedFrame(Exception):
@@ -330,7 +330,7 @@ class PeerConnection(FrameDecoder):
         return None
 
     def _control(self, frame: Frame) -> Event | None:
-        """Handle one control frame.  An Alive is no event."""
+        """Handle one control frame.  An empty Alive is no event."""
         if self.phase in (Phase.GREETING, Phase.ACCEPTING):
             self.payload_size_limit -= HEADER_SIZE + len(frame.payload)
         try:
@@ -353,7 +353,9 @@ class PeerConnection(FrameDecoder):
         if isinstance(message, Refused):
             self.phase = Phase.CLOSED
             return message
-        return self._finished() if isinstance(message, Accepted) else None
+        if isinstance(message, Accepted):
+            return self._finished()
+        return None if message == Alive() else message
 
     def _finished(self) -> HandshakeFinished:
         assert self.own is not None

@@ -1,4 +1,10 @@
-"""Dialling one peer: when to dial, how often, and one dial at a time."""
+"""Dialling one peer: when to dial, and how often.
+
+No single deadline suits all dials.  A short one finds a returning peer at once, whereas TCP would
+repeat its attempt ever more slowly.  But only a long one outlasts a slow name server, or a name
+with many dead addresses.  So one *overdue* dial goes on beside the next dials, and the first
+connection wins.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +14,10 @@ from random import Random
 
 from distlog.base.runtime import Network
 from distlog.cluster.transport.limits import PeerLimits
+
+# The limit of an overdue dial.
+DIAL_TIMEOUT_S = 30.0
+NO_ANSWER = "no answer in time"
 
 
 class Backoff:
@@ -69,7 +79,7 @@ class Dialler:
         """Prepare to dial, without dialling yet.
 
         After a failed dial, `on_failure` gets the problem, `backoff` counts the failure, and
-        another dial follows.
+        another dial follows.  A dial also counts as failed when it is overdue, after `deadline_s`.
         """
         self._network = network
         self._address = address
@@ -82,6 +92,7 @@ class Dialler:
         # At most one of the two is set.
         self._timer: asyncio.TimerHandle | None = None
         self._dial: asyncio.Task[None] | None = None
+        self._overdue: asyncio.Task[None] | None = None
         self._closed = False
 
     def dial_later(self) -> None:
@@ -97,31 +108,68 @@ class Dialler:
             self._timer = None
         if self._dial is None and self._is_wanted() and not self._closed:
             self._dial = asyncio.get_running_loop().create_task(self._connect())
+            self._dial.add_done_callback(self._ended)
+
+    def cancel_overdue(self) -> None:
+        """End an overdue dial, because the peer is connected."""
+        if self._overdue is not None:
+            self._overdue.cancel()
 
     def abandon(self) -> None:
-        """Stop for good, and cancel a running dial."""
+        """Stop for good, and cancel the running dials."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
-        if self._dial is not None:
-            self._dial.cancel()
+        for dial in self._running():
+            dial.cancel()
 
     async def close(self) -> None:
-        """Stop for good, and wait for the end of a running dial."""
+        """Stop for good, and wait for the end of the running dials."""
         self.abandon()
-        if self._dial is not None:
-            await asyncio.wait([self._dial])
+        if running := self._running():
+            await asyncio.wait(running)
+
+    def _running(self) -> list[asyncio.Task[None]]:
+        return [dial for dial in (self._dial, self._overdue) if dial is not None]
 
     async def _connect(self) -> None:
-        host, port = self._address
+        dial = asyncio.current_task()
+
+        def connected() -> asyncio.Protocol:
+            deadline.cancel()
+            for other in self._running():
+                if other is not dial:
+                    other.cancel()
+            return self._protocol_factory()
+
+        deadline = asyncio.get_running_loop().call_later(self._deadline_s, self._pass_deadline)
         try:
-            async with asyncio.timeout(self._deadline_s):
-                await self._network.connect(self._protocol_factory, host, port)
+            async with asyncio.timeout(DIAL_TIMEOUT_S):
+                await self._network.connect(connected, *self._address)
         # A host name that cannot be encoded is a ValueError.
         except (OSError, ValueError) as error:
-            self._backoff.failed()
-            problem = getattr(error, "strerror", None) or str(error) or "no answer in time"
-            self._on_failure(problem)
+            self._fail(getattr(error, "strerror", None) or str(error) or NO_ANSWER)
         finally:
+            deadline.cancel()
+
+    def _pass_deadline(self) -> None:
+        """Let the present dial go on as the overdue one, unless there is one already."""
+        assert self._dial is not None, "the deadline ends with its dial"
+        self._fail(NO_ANSWER)
+        if self._overdue is None and self._is_wanted():
+            self._overdue = self._dial
             self._dial = None
             self.dial_later()
+        else:
+            self._dial.cancel()
+
+    def _fail(self, problem: str) -> None:
+        self._backoff.failed()
+        self._on_failure(problem)
+
+    def _ended(self, dial: asyncio.Task[None]) -> None:
+        if dial is self._overdue:
+            self._overdue = None
+        else:
+            self._dial = None
+        self.dial_later()

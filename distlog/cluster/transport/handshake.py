@@ -31,6 +31,10 @@ NameOrNone = Annotated[str, msgspec.Meta(max_length=255, pattern=r"^[^\s\x00-\x1
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 VOTER_COUNT_MAX = 256
 PROBLEM_LENGTH_MAX = 1000
+STILL_CONNECTED = (
+    "another process with its node id and data directory is still connected: after a restart, "
+    "that ends within seconds; if the directory is a copy, stop this process"
+)
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,8 +119,16 @@ class Refused(msgspec.Struct, frozen=True, tag_field="kind", tag="refused"):
     problem: Annotated[str, msgspec.Meta(max_length=PROBLEM_LENGTH_MAX)]
 
 
-class Alive(msgspec.Struct, frozen=True, tag_field="kind", tag="alive"):
-    """Sent on a quiet connection, so that silence means that the connection is dead."""
+class Alive(msgspec.Struct, frozen=True, tag_field="kind", tag="alive", omit_defaults=True):
+    """Sent on a quiet connection, so that silence means that the connection is dead.
+
+    Nodes before 0.9.0 ignore the fields.
+    """
+
+    # The incarnation of another process that has greeted the sender with the receiver's identity.
+    rival: Unsigned | None = None
+    # The answer, with the same number: the sender still runs, so that process is a copy.
+    copy: Unsigned | None = None
 
 
 Message = Greeting | Accepted | Refused | Alive
@@ -191,12 +203,13 @@ def version_problem(protocol_version: int, own: Hello) -> str:
     )
 
 
-def copied_problem(hello: Hello) -> str:
-    """Return the problem for a process that connects again after a later process of its node."""
+def copied_problem(hello: Hello, *, came_first: bool) -> str:
+    """Return the problem for a process that runs at the same time as another one of its node."""
+    order = "later" if came_first else "first"
     return (
         f"two processes run as {hello.node_id} with data directory {hello.directory_id}, and the "
-        "other one came later: one of the two directories is a copy. Stop this process; if it has "
-        "the right directory, stop the other one, and start this one again"
+        f"other one came {order}: one of the two directories is a copy. Stop this process; if it "
+        "has the right directory, stop the other one, and start this one again"
     )
 
 

@@ -55,7 +55,7 @@ class PeerLimits:
     # the size of a control frame.
     handshake_size_max: int = 64 * KIB
     # The time from the open connection to the last Accepted.
-    # Opening the connection may take as long again.
+    # If opening the connection takes as long, the next dial begins.
     handshake_deadline_s: float = 2.0
     # The limit on incoming connections that have not been identified.
     # A further connection closes the oldest.

@@ -34,6 +34,7 @@ from distlog.cluster.transport.connection import (
 from distlog.cluster.transport.dialling import Backoff, Dialler
 from distlog.cluster.transport.handshake import (
     LINK_VERSION,
+    STILL_CONNECTED,
     Alive,
     Greeting,
     Hello,
@@ -56,7 +57,7 @@ LIFE_MIN_S = 1.0
 # The number of beats per `silence_max_s`.  A connection is closed after this many beats in a row
 # without a received byte.
 BEAT_COUNT = 4
-# The number of a peer's earlier processes that this node remembers.
+# The number of a peer's earlier processes, and of its copies, that this node remembers.
 PAST_COUNT = 16
 ALIVE = encode_message(Alive())
 # Queued bytes are joined into one write up to this size.
@@ -150,7 +151,7 @@ class PeerNetwork:
         self._events = events
         self._is_expected = is_expected
         self._limits = limits
-        self._log_throttle = LogThrottle(clock, transient_refusals)
+        self._log_throttle = LogThrottle(clock, (STILL_CONNECTED, *transient_refusals))
         # Set by `start`, because the owner cannot tell its identity earlier.
         self._own_id = ""
         # Distinguishes the greetings of this process from the greetings of an earlier process on
@@ -489,6 +490,8 @@ class PeerNetwork:
             self._handshake_finished(stream)
         elif isinstance(event, VersionDiffers):
             self._version_differs(stream, event.protocol_version)
+        elif isinstance(event, Alive):
+            self._alive_received(stream, event)
         elif isinstance(event, Refused):
             self.counters["refused_by_peer"] += 1
             self._settle_as_refused(stream)
@@ -537,18 +540,18 @@ class PeerNetwork:
     def _greeted(self, stream: Stream, greeting: Greeting) -> None:
         """Refuse, drop or accept the far end, which has just said who it is."""
         hello = greeting.hello
-        problem = self._peer_problem(stream, hello)
+        problem = self._peer_problem(stream, greeting)
         if problem is None:
             known = self._peers.get(hello.node_id)
             if stream.own is None and known is not None and known.pairing.is_stale(greeting):
                 self._supersede(stream)
                 return
             if known is not None and greeting.incarnation in known.past:
-                self._refuse(stream, copied_problem(hello), hello.node_id)
+                self._refuse(stream, copied_problem(hello, came_first=True), hello.node_id)
                 return
             self._events.hello_received(hello)
             # Check again: the event may have formed the cluster, and so decided who is a member.
-            problem = self._peer_problem(stream, hello)
+            problem = self._peer_problem(stream, greeting)
         if stream.connection.phase is not Phase.DECIDING:
             return  # The owner has abandoned the network within its event.
         if problem is not None:
@@ -568,6 +571,38 @@ class PeerNetwork:
         if stream.connection.phase is Phase.DECIDING:
             stream.write(stream.connection.accept())
 
+    def _check_process(self, peer: Peer, greeting: Greeting) -> str | None:
+        """Return a problem if a process may be a copy of a running peer; otherwise None.
+
+        If another process of the node is connected, ask that process whether it still runs.  Only
+        its answer proves a copy, because other bytes may have left before it ended.  Without an
+        answer, its connection ends at this write, or after `silence_max_s`.
+        """
+        hello = greeting.hello
+        if greeting.incarnation in peer.copies:
+            return copied_problem(hello, came_first=False)
+        present = self._open.get(peer.node_id)
+        if present is None or greeting.incarnation in (peer.incarnation, *peer.past):
+            return None
+        if hello.directory_id != self.directory_of(peer.node_id):
+            # The owner decides which directory is the member.
+            return None
+        self._send_alive(present, Alive(rival=greeting.incarnation))
+        return STILL_CONNECTED
+
+    def _alive_received(self, stream: Stream, alive: Alive) -> None:
+        """Answer the question of `_check_process`, or remember the answer."""
+        if alive.rival is not None:
+            self._send_alive(stream, Alive(copy=alive.rival))
+        copies = self._peers[stream.node_id].copies
+        if alive.copy is not None and alive.copy not in copies:
+            copies.append(alive.copy)
+
+    def _send_alive(self, stream: Stream, alive: Alive) -> None:
+        """Send, unless the queue is full.  The rival's next greeting repeats the question."""
+        if stream.waiting_size < self._limits.raft.queue_size_max:
+            stream.write(encode_message(alive))
+
     def _version_differs(self, stream: Stream, protocol_version: int) -> None:
         """Pass on a link between shards, and refuse any other version."""
         is_link = protocol_version == LINK_VERSION and stream.dialled_id is None
@@ -578,12 +613,16 @@ class PeerNetwork:
             problem = version_problem(protocol_version, self._identity())
             self._refuse(stream, problem, "a node of another version")
 
-    def _peer_problem(self, stream: Stream, hello: Hello) -> str | None:
+    def _peer_problem(self, stream: Stream, greeting: Greeting) -> str | None:
         """Return why the far end is not welcome, or None."""
+        hello = greeting.hello
         own = stream.own.hello if stream.own else self._identity()
         problem = identity_problem(hello, own, stream.dialled_id)
         if problem is None:
             problem = self._network.identity_problem(stream.transport, hello.node_id)
+        if problem is None and hello.node_id in self._peers:
+            # The owner would take a copy for a restored member, and advise to remove that member.
+            problem = self._check_process(self._peers[hello.node_id], greeting)
         if problem is None:
             refusal = self._is_expected(hello)
             problem = refusal.problem if refusal else None
@@ -608,8 +647,11 @@ class PeerNetwork:
             stream.finish()
 
     def _handshake_finished(self, stream: Stream) -> None:
-        for loser in self._peers[stream.node_id].pairing.opened(stream):
+        peer = self._peers[stream.node_id]
+        for loser in peer.pairing.opened(stream):
             self._supersede(loser)
+        if peer.dialler is not None:
+            peer.dialler.cancel_overdue()
         self._note_process(stream)
         self._cancel_deadline(stream)
         stream.finished_at = asyncio.get_running_loop().time()
@@ -768,6 +810,8 @@ class Peer:
     incarnation: int | None = None
     # The node's earlier processes.  They have ended, because a directory has one process at a time.
     past: deque[int] = field(default_factory=lambda: deque(maxlen=PAST_COUNT))
+    # The processes that have greeted while the connected process was still running.
+    copies: deque[int] = field(default_factory=lambda: deque(maxlen=PAST_COUNT))
 
 
 class Stream(asyncio.Protocol):

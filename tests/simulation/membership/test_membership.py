@@ -153,7 +153,7 @@ def test_cloned_directory_is_detected(
         original = next(each for each in cluster.machines.values() if each is not cluster.leader())
         copy = Machine(cluster, "copy", node_id=original.name)
         copy.disk = original.disk.kill()
-        cluster.watch.add("copy")
+        cluster.watch.copies.add("copy")
         # The clone is not one of the cluster's machines: it only listens and dials.
         await copy.start()
         await asyncio.sleep(5.0)

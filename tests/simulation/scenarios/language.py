@@ -17,6 +17,7 @@ Blocks are separated by an empty line.  Commands are separated by semicolons; th
     pause NODE... | resume NODE... | cut-off NODE... | heal
     fill NODE... | free NODE... | slow NODE...
     join NAME...                    start new or wiped nodes with --join
+    clone NODE NAME                 boot a copy of a node's disk on the new machine NAME
     remove NODE                     ask the leader to remove the node
     transfer [NODE]                 transfer leadership
     wait SECONDS                    let time pass
@@ -47,6 +48,7 @@ COMMANDS: dict[str, tuple[int, int | None]] = {
     "free": (1, None),
     "slow": (1, None),
     "join": (1, None),
+    "clone": (2, 2),
     "remove": (1, 1),
     "transfer": (0, 1),
     "wait": (1, 1),
@@ -158,6 +160,8 @@ def _check(blocks: list[Block]) -> None:
             raise command.fail("there is a cluster already")
         if command.word == "join":
             names.update(command.arguments)
+        if command.word == "clone":
+            names.add(command.arguments[1])
         named = command.arguments if command.word in NAMING else ()
         if command.word == "read":
             named = command.arguments[:1]

@@ -68,6 +68,8 @@ class Story:
                 await self._transfer(command)
             case "join":
                 await self._join(command)
+            case "clone":
+                await self._clone(command)
             case "remove":
                 await self._remove(command)
             case "wait":
@@ -200,6 +202,17 @@ class Story:
                 raise command.fail(f"{name} is up")
             machine.way = "join"
             await machine.start()
+
+    async def _clone(self, command: Command) -> None:
+        cluster = self._cluster
+        original, name = command.arguments
+        if name in cluster.machines:
+            raise command.fail(f"{name} exists")
+        machine = Machine(cluster, name, cluster[original].node_id)
+        machine.disk = cluster[original].disk.kill()
+        cluster.machines[name] = machine
+        cluster.watch.copies.add(name)
+        await machine.start()
 
     async def _remove(self, command: Command) -> None:
         leader = self._cluster.leader()

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Callable
 from random import Random
 
 import pytest
 
-from distlog.cluster.transport.dialling import Backoff
+from distlog.cluster.transport.dialling import Backoff, Dialler
 from distlog.cluster.transport.limits import PeerLimits
 from distlog.cluster.transport.log_throttle import STRANGER, LogThrottle
+from tests.support.discovery_worlds import pass_time
+from tests.support.peer_nodes import World, simulate
+from tests.support.running import run_by
 
 
 @pytest.fixture
@@ -37,6 +42,62 @@ def test_a_refusal_waits_at_least_a_second(backoff: Backoff) -> None:
     backoff.refused()
     delays = [backoff.next_delay_s() for _ in range(100)]
     assert 1.0 <= min(delays) < max(delays) <= 1.25
+
+
+class SlowNetwork:
+    """Dials once through itself.  A dial that begins at the time t connects at `ready_at(t)`."""
+
+    def __init__(self, ready_at: Callable[[float], float]) -> None:
+        self._ready_at = ready_at
+        self._now = asyncio.get_running_loop().time
+        self.connected_at: list[float] = []
+        self.dial_count = 0
+        self.dialler = Dialler(
+            network=self,
+            address=("n2", 8401),
+            protocol_factory=lambda: self.connected_at.append(self._now()),
+            is_wanted=lambda: not self.connected_at,
+            on_failure=lambda problem: None,
+            backoff=Backoff(PeerLimits(), Random(1)),
+            deadline_s=2.0,
+        )
+        self.dialler.dial_now()
+
+    async def connect(self, factory: Callable[[], None], host: str, port: int) -> None:
+        self.dial_count += 1
+        try:
+            await pass_time(self._ready_at(self._now()) - self._now())
+            factory()
+        finally:
+            self.dial_count -= 1
+
+
+@pytest.mark.parametrize(
+    ("ready_at", "latest"),
+    [
+        pytest.param(lambda now: now + 20, 20.1, id="every look-up is slow"),
+        pytest.param(lambda now: 3.0, 3.1, id="one answer serves two dials"),
+        pytest.param(lambda now: now if now > 10 else 999, 13.1, id="a dead peer returns"),
+    ],
+)
+@run_by(simulate)
+async def test_slow_dials_give_one_connection(
+    world: World, *, ready_at: Callable[[float], float], latest: float
+) -> None:
+    network = SlowNetwork(ready_at)
+    await world.loop.pass_time(latest)
+    assert (len(network.connected_at), network.dial_count) == (1, 0)
+
+
+@run_by(simulate)
+async def test_at_most_two_dials_run(world: World) -> None:
+    network = SlowNetwork(lambda now: 999)
+    counts = set()
+    for _ in range(100):
+        await world.loop.pass_time(1)
+        counts.add(network.dial_count)
+    await network.dialler.close()
+    assert (max(counts), network.dial_count) == (2, 0)
 
 
 class SetClock:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.peer_nodes import PORT, World, simulate
+from tests.support.peer_nodes import PORT, PeerNode, World, simulate
 from tests.support.running import run_by
 
 
@@ -77,6 +77,69 @@ async def test_open_connection_is_not_greeted_again(world: World) -> None:
     assert first.owner.changes == [("connected", "n2")]
 
 
+async def second_process(world: World) -> PeerNode:
+    """Start n2's data directory on another machine."""
+    return await world.started("n2b", node_id="n2", directory_id="directory-of-n2")
+
+
+@run_by(simulate)
+async def test_copy_of_connected_member_stays_refused(
+    world: World, *, caplog: pytest.LogCaptureFixture
+) -> None:
+    member = await world.started("n1")
+    original = await world.started("n2")
+    await world.connected("n1", "n2")
+    copy = await second_process(world)
+    await world.loop.pass_time(0.1)
+    assert member.owner.changes == [("connected", "n2")]
+    await original.peers.stop()
+    await world.loop.pass_time(20)
+    await world.started("n2")
+    await world.connected("n1", "n2")
+    assert not copy.owner.changes
+    assert {hello.peer_address for hello in member.owner.hellos} == {f"n2:{PORT}"}
+    told = {each.levelname for each in caplog.records if "came first" in each.getMessage()}
+    assert told == {"WARNING", "ERROR"}, "both ends say why"
+
+
+@pytest.mark.seeds(20)
+def test_successor_of_vanished_machine_is_admitted(seed: int) -> None:
+    """The last frame of the old process arrives after the greeting of the new one."""
+
+    async def main(world: World) -> None:
+        member = await world.started("n1")
+        original = await world.started("n2")
+        await world.connected("n1", "n2")
+        await world.loop.pass_time(3 * world.random.random())
+        world.network.set_delay("n2", "n1", 0.5, 0.5)
+        original.send("n1", b"late")
+        await world.loop.pass_time(0.01)
+        world.network.host_down("n2")
+        world.nodes.pop("n2").peers.abandon()
+        successor = await second_process(world)
+        await world.loop.pass_time(10)
+        assert member.owner.payloads("n2") == [b"late"]
+        assert "n1" in successor.owner.connected
+
+    simulate(main, seed)
+
+
+@run_by(simulate)
+async def test_rebooted_machine_is_admitted_at_once(
+    world: World, *, caplog: pytest.LogCaptureFixture
+) -> None:
+    await world.started("n1")
+    original = await world.started("n2")
+    await world.loop.pass_time(2)
+    world.network.host_down("n2")
+    original.peers.abandon()
+    world.network.host_up("n2")
+    successor = await world.started("n2")
+    await world.loop.pass_time(0.1)
+    assert "n1" in successor.owner.connected
+    assert "still connected" not in caplog.text
+
+
 def test_superseded_process_is_refused(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -84,8 +147,10 @@ def test_superseded_process_is_refused(
         member = await world.started("n1")
         original = await world.started("n2")
         await world.connected("n1", "n2")
-        copy = await world.started("n2b", node_id="n2", directory_id="directory-of-n2")
+        world.network.pause("n2")
+        copy = await second_process(world)
         await world.loop.until(lambda: "n1" in copy.owner.connected)
+        world.network.resume("n2")
         await world.loop.pass_time(10)
         assert "n1" in copy.owner.connected, "the later one stays"
         assert "n1" not in original.owner.connected
