@@ -17,7 +17,6 @@ from distlog.base.object_store.interface import ObjectStore
 from distlog.base.object_store.urls import open_store
 from distlog.base.programs import SystemPrograms
 from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker, resolve
-from distlog.client.members import members_at, node_at, remove_member_at
 from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
@@ -32,6 +31,7 @@ from distlog.node.child import can_start_python
 from distlog.node.cleaner_process import CleanerProcess
 from distlog.node.config import ServeConfig
 from distlog.node.config.kinds import Address
+from distlog.node.membership.member_calls import members_at, node_at, remove_member_at
 from distlog.node.schema_process import SchemaProcess
 from distlog.node.settings import (
     RESERVE_SIZE,

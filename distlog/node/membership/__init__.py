@@ -6,6 +6,7 @@
     node_discovery  connects the discovery backend with the node
     discovered      what the backend sees, for both `known_peers` and `node_discovery`
     leaving         removes the node from its cluster for good
+    member_calls    the gRPC calls of a joining or leaving node to the members
 
 Only `cluster.replica` changes the members, by journal entries.
 This package takes no part in votes, and uses no files of the log.

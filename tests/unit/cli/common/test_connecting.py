@@ -10,9 +10,9 @@ from distlog.cli.common import connecting
 from distlog.cli.common.connecting import SERIES_GAP_S, SILENCE_MAX_S, WaitNotice
 from distlog.cli.records import produce
 from distlog.client import Client
-from distlog.client.members import members_at
 from distlog.client.transport.routing import ASK_TIMEOUT_S
 from distlog.errors import NoLeader, Unreachable
+from distlog.node.membership.member_calls import members_at
 from tests.support.commands import parsed
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run

@@ -11,11 +11,11 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from distlog import __version__
 from distlog.api.log.v1 import log_pb2
-from distlog.client.members import members_at, node_at
 from distlog.cluster.discovery.view import DiscoveredNode, Liveness, NodeDescription
 from distlog.cluster.reads import status as views
 from distlog.cluster.replica.stalls import NO_STALLS
 from distlog.errors import Unreachable
+from distlog.node.membership.member_calls import members_at, node_at
 from distlog.server.grpc.cluster_service import seen_message
 from tests.support.grpc_server import Serving, serve
 from tests.support.one_node import TIMESTAMP_MS
