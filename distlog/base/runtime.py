@@ -81,7 +81,7 @@ class Worker(Protocol):
 
 
 def timed(function: Callable[[], Result], report: Callable[[float], None]) -> Callable[[], Result]:
-    """Wrap a function as a job for a worker, and measure its processor time.
+    """Wrap a function as a job for a worker, and measure its CPU time.
 
     The current event loop calls `report` with that time in seconds, even if the job fails or nobody
     waits for it.

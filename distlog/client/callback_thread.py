@@ -25,8 +25,8 @@ logger = logging.getLogger("distlog.client.callbacks")
 Result = TypeVar("Result")
 
 # A callback counts as stuck after this time: for `flush` and `close`, and for all other calls.
-FLUSH_PATIENCE_S = 5.0
-CALL_PATIENCE_S = 0.1
+FLUSH_CALLBACK_TIMEOUT_S = 5.0
+CALLBACK_TIMEOUT_S = 0.1
 # With this many waiting callbacks, log lines are dropped, and producers wait.
 WAITING_COUNT_MAX = 10_000
 # The packages that log in the client's event loop.
@@ -73,13 +73,13 @@ class CallbackThread:
         if not self.is_full:
             self.post(callback, *arguments)
 
-    def catch_up(self, patience_s: float = CALL_PATIENCE_S) -> bool:
-        """Wait for the queued callbacks.  Return False once one has run for `patience_s`."""
+    def catch_up(self, timeout_s: float = CALLBACK_TIMEOUT_S) -> bool:
+        """Wait for the queued callbacks.  Return False once one has run for `timeout_s`."""
         if not self._waiting or self.is_current or not self._thread.is_alive():
             return True
 
         def left_s() -> float:
-            return self._began_at + patience_s - SystemClock.monotonic()
+            return self._began_at + timeout_s - SystemClock.monotonic()
 
         reached = threading.Event()
         if left_s() > 0:

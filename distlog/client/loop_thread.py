@@ -21,7 +21,7 @@ from types import BuiltinFunctionType
 from typing import Any, Generic, TypeVar
 
 from distlog.base.runtime import SystemClock
-from distlog.client.callback_thread import FLUSH_PATIENCE_S, CallbackThread
+from distlog.client.callback_thread import FLUSH_CALLBACK_TIMEOUT_S, CallbackThread
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import green_threads, patcher_of
 from distlog.client.stored_errors import copy_of
@@ -149,7 +149,7 @@ class LoopThread:
             raise
         finally:
             if self._callbacks is not None:
-                self._callbacks.catch_up(FLUSH_PATIENCE_S)
+                self._callbacks.catch_up(FLUSH_CALLBACK_TIMEOUT_S)
             # A greenlet's loop counts as running in the whole real thread.  Until that loop has
             # stopped, no other loop can start.
             if green_threads():
@@ -187,7 +187,7 @@ class LoopThread:
             FORKS.closed(self)
 
     def forked(self) -> None:
-        """Keep the loop, whose tasks must not be finalized."""
+        """In a forked child, replace the lock.  The loop stays: its tasks must not be finalized."""
         # A thread that does not exist in the child may have held the lock.
         self._lock = threading.RLock()
 
@@ -324,6 +324,7 @@ def _new_loop() -> asyncio.AbstractEventLoop:
         # Timers must go on while a test has frozen `time.monotonic`.
         vars(loop)["time"] = SystemClock.monotonic
     if (wake_ups := getattr(loop, "_csock", None)) is not None:
+        # Replace the private method by which other threads wake this loop; `_wake` says why.
         vars(loop)["_write_to_self"] = partial(_wake, wake_ups.send)
     return loop
 

@@ -110,7 +110,7 @@ class Subscription:
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TAKE_TIMEOUT_S):
-                    while not self._source.has_news:
+                    while not self._source.should_wake:
                         self._changed.clear()
                         await self._changed.wait()
             return self.take()

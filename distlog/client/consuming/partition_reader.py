@@ -26,7 +26,7 @@ from distlog.client.transport.placement import (
     shards_to_call,
 )
 from distlog.client.transport.routing import Routing
-from distlog.client.transport.streams import SIGN_TIMEOUT_S, BatchStream
+from distlog.client.transport.streams import HEARTBEAT_TIMEOUT_S, BatchStream
 from distlog.client.transport.timeouts import BatchGrace
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
@@ -140,7 +140,7 @@ class PartitionReader:
             wants_runs=True,
         )
         self._stream: BatchStream | None = None
-        self._grace = BatchGrace(SIGN_TIMEOUT_S)
+        self._grace = BatchGrace(HEARTBEAT_TIMEOUT_S)
         # How often the reader changed the node; an index into the read order.
         self._moves = 0
         self._pauses = routing.retry_pauses()

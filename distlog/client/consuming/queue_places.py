@@ -301,7 +301,7 @@ class Places:
         )
 
     def _set_timer(self, seconds: float) -> None:
-        """Send the signal after so much processor time of the process; 0 stops the timer."""
+        """Send the signal after so much CPU time of the process; 0 stops the timer."""
         # The program may have taken the signal and its timer meanwhile.
         if INTERRUPT_SIGNAL is not None and signal.getsignal(INTERRUPT_SIGNAL) == self._interrupt:
             signal.setitimer(signal.ITIMER_VIRTUAL, min(seconds, TIMER_S_MAX))

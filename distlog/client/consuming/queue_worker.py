@@ -302,7 +302,7 @@ class QueueWorker:
             try:
                 session.wake()
                 async with self._first:
-                    while not session.has_news:
+                    while not session.should_wake:
                         self._changed.clear()
                         await self._changed.wait()
             finally:

@@ -285,7 +285,7 @@ class Pipeline:
             keeping_alive = None if is_at_home else asyncio.create_task(self._keep_id_alive())
             try:
                 async with asyncio.timeout(None) as self._delivery:
-                    ended, error = await deliver_all(senders, self._patience_s)
+                    ended, error = await deliver_all(senders, self._grace_s)
             except TimeoutError:
                 # A lookup has found another shard.
                 self.note_interruption()
@@ -344,7 +344,7 @@ class Pipeline:
         if has_grown and response.has_shards:
             raise PartitionCountChanged(self.topic, response.partition_count)
 
-    def _patience_s(self, error: DistlogError) -> float:
+    def _grace_s(self, error: DistlogError) -> float:
         """Return how long to wait for the answers of other shards after one sender's error."""
         if isinstance(error, PartitionCountChanged):
             return 0.0

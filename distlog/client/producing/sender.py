@@ -416,7 +416,7 @@ class Sender:
         self._is_failing = False
         self._on_acknowledged(block, response)
         self.changed.set()
-        if self._refusal is not None and self.window.is_over:
+        if self._refusal is not None and self.window.needs_no_answers:
             raise self._refusal
 
     def _refuse(self, error: DistlogError) -> None:
@@ -426,19 +426,19 @@ class Sender:
         """
         self._refusal = self._refusal or error
         self.window.refuse(may_be_written=isinstance(error, AMBIGUOUS))
-        if self.window.is_over:
+        if self.window.needs_no_answers:
             raise self._refusal
 
 
 async def deliver_all(
-    senders: Sequence[Sender], patience_s: Callable[[DistlogError], float]
+    senders: Sequence[Sender], grace_s: Callable[[DistlogError], float]
 ) -> tuple[Sender, DistlogError]:
     """Run the senders until one of them ends, and return that sender and its error.
 
     No block is in flight afterwards.
 
     Args:
-        patience_s: Returns how long the others may then take to learn the outcomes of their blocks.
+        grace_s: Returns how long the others may then take to learn the outcomes of their blocks.
     """
     if len(senders) == 1:
         return senders[0], await senders[0].deliver()
@@ -450,7 +450,7 @@ async def deliver_all(
         for sender in senders:
             sender.is_halting = True
         with contextlib.suppress(TimeoutError):
-            async with LineTimeout(patience_s(error), ended._routing.lines.explains_delay):
+            async with LineTimeout(grace_s(error), ended._routing.lines.explains_delay):
                 for sender, task in tasks.items():
                     while not (task.done() or sender.is_settled):
                         sender.changed.clear()

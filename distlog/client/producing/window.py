@@ -168,6 +168,7 @@ class AdaptiveLimit:
 class OpenBlock:
     """Records that will become one block.  All have the same form (see `records`)."""
 
+    # The encoding of the records.
     form: int
     # The number of records produced before the block's first record.
     number: int
@@ -186,7 +187,7 @@ class OpenBlock:
     # The block's span, which begins with its first record; None if it is not traced.
     span: Span | None = None
     # The future of all offsets, for `produce_batch`.
-    whole: AnyFuture[range] | None = None
+    batch_future: AnyFuture[range] | None = None
     # When the batching delay began, on the window's clock; None once the block must not linger.
     lingers_since: float | None = None
 
@@ -203,7 +204,7 @@ class OpenBlock:
         """Raise an error in all futures."""
         if self.span is not None:
             self.span.end(error.reason)
-        for future in (self.whole, *self.waiters.values()):
+        for future in (self.batch_future, *self.waiters.values()):
             if future is not None and not future.done():
                 future.fail(error, receipts)
 
@@ -213,7 +214,7 @@ class OpenBlock:
         The records of a `produce_batch` stay together.
         """
         kept = OpenBlock(self.form, self.number, self.first_serial)
-        if self.whole is not None or len(self.records) == 1:
+        if self.batch_future is not None or len(self.records) == 1:
             return kept, [self]
         removed = []
         for index, record in enumerate(self.records):
@@ -287,8 +288,8 @@ class PendingBlock:
         for place, future in self.contents.waiters.items():
             offset = base_offset + place
             future.settle(offset if offset_type is int else offset_type(offset))
-        if self.contents.whole is not None:
-            self.contents.whole.settle(range(base_offset, base_offset + self.record_count))
+        if self.contents.batch_future is not None:
+            self.contents.batch_future.settle(range(base_offset, base_offset + self.record_count))
 
 
 class Window:
@@ -518,7 +519,7 @@ class Window:
         self._cut_mixed()
         block = self._begin_block(partition, form, serial)
         block.extend(records, serial, caller)
-        block.whole = waiter
+        block.batch_future = waiter
         self.add_block(block, partition)
 
     def add_block(self, block: OpenBlock, partition: int) -> None:
@@ -712,7 +713,7 @@ class Window:
         return partition in self._refused
 
     @property
-    def is_over(self) -> bool:
+    def needs_no_answers(self) -> bool:
         """Whether all unanswered blocks are behind refused ones, so their answers do not matter."""
         unanswered = range(self._refused_count, self.in_flight_count)
         return all(self._blocks[index].partition in self._refused for index in unanswered)
@@ -729,6 +730,7 @@ class Window:
         unanswered = [self._blocks[i] for i in range(self._refused_count, self.in_flight_count)]
         for block in unanswered:
             is_unknown = may_be_written or block.partition != unanswered[0].partition
+            # A block behind a refused one shares that refusal, however the stream has ended.
             if self._refused.get(block.partition, is_unknown):
                 block.may_be_written = True
         self.in_flight_count = 0

@@ -22,7 +22,7 @@ from distlog.client.arguments import (
     several,
 )
 from distlog.client.callback_thread import (
-    FLUSH_PATIENCE_S,
+    FLUSH_CALLBACK_TIMEOUT_S,
     WAITING_COUNT_MAX,
     CallbackThread,
 )
@@ -161,7 +161,7 @@ class SyncProducer:
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
         if self._callbacks.is_full:
-            self._wait_for_callbacks(FLUSH_PATIENCE_S)
+            self._wait_for_callbacks(FLUSH_CALLBACK_TIMEOUT_S)
         if headers:
             headers = header_pairs(headers)
         producer = self._producer
@@ -324,13 +324,13 @@ class SyncProducer:
         try:
             self._run(flush)
         finally:
-            self._callbacks.catch_up(FLUSH_PATIENCE_S)
+            self._callbacks.catch_up(FLUSH_CALLBACK_TIMEOUT_S)
 
     def _is_complete(self) -> bool:
         """Tell whether all records are acknowledged."""
         producer = self._producer
         return producer.oldest_serial == math.inf and producer.pipeline.last_failure is None
 
-    def _wait_for_callbacks(self, patience_s: float) -> None:
-        if not (self._callbacks.is_current or self._callbacks.catch_up(patience_s)):
+    def _wait_for_callbacks(self, timeout_s: float) -> None:
+        if not (self._callbacks.is_current or self._callbacks.catch_up(timeout_s)):
             raise Overloaded(queue="callbacks that wait in this client", limit=WAITING_COUNT_MAX)

@@ -246,20 +246,20 @@ class SyncQueueWorker:
             session.demand.add(wanted_count)
             try:
                 session.wake()
-                self._wait_for_news(deadline_s)
+                self._wait_for_wake_up(deadline_s)
             finally:
                 session.demand.subtract(wanted_count)
         if job is None and session.failure is not None:
             raise copy_of(session.failure)
         return job
 
-    def _wait_for_news(self, deadline_s: float) -> None:
+    def _wait_for_wake_up(self, deadline_s: float) -> None:
         left_s = max(0.0, deadline_s - _now_s())
         if not self._first.acquire(timeout=min(left_s, TURN_WAIT_MAX_S)):
             return
         try:
             self._changed.clear()
-            if not self._session.has_news:
+            if not self._session.should_wake:
                 self._changed.wait(min(deadline_s - _now_s(), SIGNAL_INTERVAL_S))
         finally:
             self._first.release()

@@ -27,9 +27,9 @@ from distlog.errors import DistlogError, OutcomeUnknown, Unreachable
 
 WANTS_BUNDLES = log_pb2.ProduceBatchRequest(wants_bundles=True).SerializeToString()
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
-SIGN_OF_LIFE = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
-# A reader leaves a node that sends nothing for this long.  Signs of life come every 4 s.
-SIGN_TIMEOUT_S = 8.0
+HEARTBEAT = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
+# A reader leaves a node that sends nothing for this long.  Heartbeats come every 4 s.
+HEARTBEAT_TIMEOUT_S = 8.0
 
 
 async def write_request(call: Any, request: bytes) -> bool:
@@ -331,10 +331,10 @@ class BatchStream:
             explains_delay=self._explains_delay,
             cut=self._cut_overdue,
         )
-        self._wants_signs = request.wants_signs_of_life
-        self._has_signs = False
+        self._wants_heartbeats = request.wants_signs_of_life
+        self._has_heartbeats = False
         self._sign_timeout = SilenceTimeout(
-            SIGN_TIMEOUT_S,
+            HEARTBEAT_TIMEOUT_S,
             explains_delay=self._explains_delay,
             cut=self._cut_silent,
         )
@@ -386,7 +386,7 @@ class BatchStream:
 
     def _cut_silent(self) -> None:
         self._grace.note_timeout()
-        self._cut(f"it sent no sign of life for {SIGN_TIMEOUT_S:g} s")
+        self._cut(f"it sent no heartbeat for {HEARTBEAT_TIMEOUT_S:g} s")
 
     def _cut_overdue(self) -> None:
         self._grace.note_timeout()
@@ -399,8 +399,9 @@ class BatchStream:
 
     async def _read_all(self) -> None:
         try:
-            if self._wants_signs:
-                # Every node sends the headers at once.  Only a first sign promises further ones,
+            if self._wants_heartbeats:
+                # Every node sends the headers at once.  Only a first heartbeat promises
+                # further ones,
                 # because an older node ignores the wish.
                 self._sign_timeout.begin_wait()
                 await self._call.initial_metadata()
@@ -409,7 +410,7 @@ class BatchStream:
                 while self._batches and self._size >= self._prefetch_size:
                     self._room.clear()
                     await self._room.wait()
-                if self._has_signs:
+                if self._has_heartbeats:
                     self._sign_timeout.begin_wait()
                 self._take(await self._call.read())
                 self._sign_timeout.end_wait()
@@ -434,8 +435,8 @@ class BatchStream:
         if data is grpc.aio.EOF:
             raise Unreachable(self._title, "it ended the stream")
         self._connections.heard(self._call)
-        if data == SIGN_OF_LIFE:
-            self._has_signs = True
+        if data == HEARTBEAT:
+            self._has_heartbeats = True
             self._grace.note_heartbeat()
             return
         if data == THROTTLED:

@@ -147,7 +147,7 @@ class Takes:
                 waiter.watch.take()
                 await self.start(member.queue, member.topics, member.check_new_topic)
                 waiter.feeds = self._feeds_of(member)
-                news_count = waiter.news_count
+                wakeup_count = waiter.wakeup_count
                 take.now_s = self._running.now_s
                 # Topics with a suspect for this member come first.
                 for feed in sorted(waiter.feeds, key=lambda each: not any(each.urgent_for(take))):
@@ -159,7 +159,7 @@ class Takes:
                     # The member is draining for a suspect, so other members must do the work.
                     for feed in waiter.feeds:
                         wakeups.pass_on(feed)
-                elif waiter.news_count != news_count:
+                elif waiter.wakeup_count != wakeup_count:
                     # New work has appeared while this take was reading.
                     waiter.wake()
                 if waiter.watch.changed:

@@ -39,7 +39,7 @@ class Feed:
     sleepers: OrderedDict[Waiter, None] = field(default_factory=OrderedDict)
     # Counts the announcements of work.
     # A take that was reading during an announcement must look again.
-    news_count: int = 0
+    wakeup_count: int = 0
 
     def urgent_for(self, take: Take) -> Iterator[Dispatcher]:
         """Yield the dispatchers that a take visits out of turn.
@@ -70,8 +70,8 @@ class Waiter:
         return self.partition_ids is None or dispatcher.partition.partition_id in self.partition_ids
 
     @property
-    def news_count(self) -> int:
-        return sum([each.news_count for each in self.feeds])
+    def wakeup_count(self) -> int:
+        return sum([each.wakeup_count for each in self.feeds])
 
     def wake(self) -> None:
         """End the present wait of the take, or prevent its next wait."""
@@ -218,7 +218,7 @@ class Wakeups:
     def _announce(self, dispatcher: Dispatcher) -> bool:
         """Wake a take for a ready dispatcher.  Tell whether any take was woken."""
         feed = self._feed_of[dispatcher]
-        feed.news_count += 1
+        feed.wakeup_count += 1
         now_s = self._now_s()
         eligible = (
             each

@@ -265,7 +265,7 @@ CHAPTERS = (
             _counter(
                 "kafka_fetch_sessions_dropped",
                 "Fetch sessions that were evicted or not kept at the limit. Their consumers go "
-                "on, and cost more processor time.",
+                "on, and cost more CPU time.",
             ),
         ),
     ),

@@ -22,7 +22,7 @@
         large_records   makes unary calls with large records wait for that memory
         consume         Consume, ConsumeStream, ConsumeRecords and ConsumeBatch
         rendering       turns stored batches into their responses
-        signs_of_life   tells waiting readers that the node is alive
+        heartbeats      tells waiting readers that the node is alive
         read_budget     limits the memory for clients that read slowly
       cluster_service   the service log.v1.Cluster
         topic_descriptions  DescribeTopic and ListTopics

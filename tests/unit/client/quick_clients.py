@@ -12,17 +12,17 @@ from tests.support.fake_cluster import FakeCluster
 
 PAUSE_S = 0.001
 RESPONSE_TIMEOUT_S = 0.05
-PATIENT_S = 20.0
+LONG_TIMEOUT_S = 20.0
 
 
-def client_of(cluster: FakeCluster, *, seed: int = 1, timeout_s: float = PATIENT_S) -> Client:
+def client_of(cluster: FakeCluster, *, seed: int = 1, timeout_s: float = LONG_TIMEOUT_S) -> Client:
     return Client(
         cluster.addresses, retry_pause_s=PAUSE_S, timeout_s=timeout_s, random=Random(seed)
     )
 
 
 async def open_producer(
-    client: Client, *, delivery_timeout_s: float = PATIENT_S, **options: Any
+    client: Client, *, delivery_timeout_s: float = LONG_TIMEOUT_S, **options: Any
 ) -> Producer:
     return await client.open_producer(
         delivery_timeout_s=delivery_timeout_s, answer_timeout_s=RESPONSE_TIMEOUT_S, **options

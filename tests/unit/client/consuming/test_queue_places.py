@@ -39,7 +39,7 @@ def log(distlog):
 
 
 @pytest.fixture
-def impatient(monkeypatch):
+def short_timeouts(monkeypatch):
     monkeypatch.setattr(queue_places, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(queue_places, "HANG_S", 0.3)
 
@@ -61,7 +61,7 @@ def run_async(distlog, handler, concurrency=1, **options):
     run(scenario())
 
 
-def test_hanging_job_takes_one_thread(log, distlog, impatient, hang):
+def test_hanging_job_takes_one_thread(log, distlog, short_timeouts, hang):
     attempts = []
     jobs = log.queue(distlog.topic, group=distlog.topic, attempts=3, until_empty=True, **QUICK)
     jobs.run(lambda job: (attempts.append(job.attempt), hang()), concurrency=2)
@@ -131,7 +131,7 @@ async def test_retry_runs_when_its_orphan_has_ended(log, distlog, monkeypatch):
     assert attempts == [(1, False), (2, True)]
 
 
-async def test_worker_ends_when_orphans_fill_their_pool(log, distlog, impatient):
+async def test_worker_ends_when_orphans_fill_their_pool(log, distlog, short_timeouts):
     log.produce(distlog.topic, b"second")
     async with gated_worker(distlog, 2, **QUICK) as (gate, jobs):
         with pytest.raises(WorkerStuck):
@@ -156,7 +156,7 @@ def test_no_garbage_is_collected_while_stacks_are_read(monkeypatch, is_enabled):
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_worker_ends_when_all_places_hang(log, distlog, impatient, hang, concurrency):
+def test_worker_ends_when_all_places_hang(log, distlog, short_timeouts, hang, concurrency):
     log.produce(distlog.topic, b"second")
     with pytest.raises(WorkerStuck, match="start the process again"):
         log.queue(distlog.topic, group=distlog.topic, **QUICK).run(hang, concurrency=concurrency)
@@ -165,13 +165,13 @@ def test_worker_ends_when_all_places_hang(log, distlog, impatient, hang, concurr
     assert signal.getsignal(signal.SIGVTALRM) is signal.SIG_DFL
 
 
-def test_worker_ends_when_a_handler_blocks_the_loop(log, distlog, impatient, hang):
+def test_worker_ends_when_a_handler_blocks_the_loop(log, distlog, short_timeouts, hang):
     with pytest.raises(WorkerStuck):
         run_async(distlog, hang, concurrency=5, **QUICK)
 
 
 @pytest.mark.parametrize("kind", ["sync", "async"])
-def test_worker_ends_when_a_handler_keeps_the_gil(log, distlog, impatient, kind):
+def test_worker_ends_when_a_handler_keeps_the_gil(log, distlog, short_timeouts, kind):
     def spin(job):
         # This takes many seconds, but not for ever.
         re.match("(a+)+$", "a" * 29 + "b")
@@ -189,7 +189,7 @@ def test_worker_ends_when_a_handler_keeps_the_gil(log, distlog, impatient, kind)
         assert next(jobs).attempt == 2
 
 
-async def test_embedded_log_counts_a_job_that_blocks_its_loop(tmp_path, impatient, hang):
+async def test_embedded_log_counts_a_job_that_blocks_its_loop(tmp_path, short_timeouts, hang):
     async with package.open(tmp_path) as log:
         await log.create_topic("jobs")
         await log.produce("jobs", b"bad")
@@ -219,7 +219,7 @@ def test_job_waits_unbegun_while_handlers_block_the_loop(log, distlog):
 
 
 @pytest.mark.parametrize("where", ["handler", "its task"])
-def test_job_that_blocks_the_loop_fails_alone(log, distlog, impatient, hang, where):
+def test_job_that_blocks_the_loop_fails_alone(log, distlog, short_timeouts, hang, where):
     async def block():
         hang()
 
@@ -236,7 +236,7 @@ def test_job_that_blocks_the_loop_fails_alone(log, distlog, impatient, hang, whe
     assert log.describe_queue(distlog.topic).waiting_count == 1
 
 
-def test_worker_ends_when_handlers_ignore_their_cancellation(log, distlog, impatient):
+def test_worker_ends_when_handlers_ignore_their_cancellation(log, distlog, short_timeouts):
     async def stubborn(job):
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
@@ -345,9 +345,11 @@ def test_sudden_crash_ends_only_its_own_job(distlog, tmp_path, where):
 def test_process_exits_if_its_main_thread_cannot_be_interrupted(distlog):
     with SyncClient(distlog.address) as log:
         log.produce(distlog.topic, b"bad")
-    impatient = "import distlog.client.consuming.queue_places as h; h.HANG_S = h.EXIT_S = 0.5\n"
+    short_timeouts = (
+        "import distlog.client.consuming.queue_places as h; h.HANG_S = h.EXIT_S = 0.5\n"
+    )
     hanging = "signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()); time.sleep(99)"
-    program = impatient + CRASHING.format(crash=hanging, options="time_limit_s=0.1")
+    program = short_timeouts + CRASHING.format(crash=hanging, options="time_limit_s=0.1")
     command = [sys.executable, "-c", program, distlog.address, distlog.topic]
     ended = subprocess.run(command, capture_output=True, timeout=TEST_TIMEOUT_S, check=False)
     assert (ended.returncode, b"its handlers hang" in ended.stderr) == (1, True)

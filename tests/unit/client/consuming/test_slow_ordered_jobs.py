@@ -42,7 +42,7 @@ def call():
 
 
 @pytest.fixture
-def impatient(monkeypatch):
+def short_timeouts(monkeypatch):
     monkeypatch.setattr(queue_places, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(queue_places, "HANG_S", 0.3)
 
@@ -91,7 +91,7 @@ def job_after(call, other):
 
 
 @pytest.mark.parametrize(("error", "expected"), [(None, (b"second", 1)), (OSError, (b"first", 2))])
-def test_late_handler_keeps_its_key(worker, call, impatient, error, expected):
+def test_late_handler_keeps_its_key(worker, call, short_timeouts, error, expected):
     call.error = error
     with running(worker(time_limit_s=0.1), call):
         assert job_after(call, worker()) == expected
@@ -143,7 +143,7 @@ def test_own_late_accept_has_no_effect(worker):
         assert next_job(other) == (b"first", 3)
 
 
-def test_handler_hangs_after_the_lock(worker, call, impatient):
+def test_handler_hangs_after_the_lock(worker, call, short_timeouts):
     with ThreadPoolExecutor() as pool:
         ended = pool.submit(worker(time_limit_s=0.1, lock_s=1, attempts=1).run, call)
         assert call.has_begun.wait(TEST_TIMEOUT_S)
@@ -156,7 +156,7 @@ def test_handler_hangs_after_the_lock(worker, call, impatient):
         assert isinstance(ended.exception(), WorkerStuck)
 
 
-def test_signal_ends_a_hanging_handler_before_the_lock(worker, call, impatient):
+def test_signal_ends_a_hanging_handler_before_the_lock(worker, call, short_timeouts):
     with pytest.raises(WorkerStuck):
         worker(time_limit_s=0.1, lock_s=3600, attempts=1).run(call)
     with worker() as other:

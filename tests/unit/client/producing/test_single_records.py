@@ -16,7 +16,7 @@ from distlog.errors import OutcomeUnknown, RecordTooLarge, TopicNotFound, Unreac
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.cancelling import cancel_tasks_of
-from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, client_of, numbered
+from tests.unit.client.quick_clients import LONG_TIMEOUT_S, PAUSE_S, client_of, numbered
 
 pytestmark = pytest.mark.usefixtures("each_channel")
 
@@ -128,7 +128,7 @@ async def test_callers_in_one_block_keep_own_timeouts() -> None:
             return await records.produce("", NewRecord(value), None, Deadline(timeout_s))
 
         # Their block is written but not acknowledged.
-        times_s = PATIENT_S, 0.3, PATIENT_S / 2, PATIENT_S
+        times_s = LONG_TIMEOUT_S, 0.3, LONG_TIMEOUT_S / 2, LONG_TIMEOUT_S
         outcomes = await asyncio.gather(*map(call, numbered(4), times_s), return_exceptions=True)
         assert isinstance(outcomes.pop(1), OutcomeUnknown | Unreachable)
         assert [cluster.log[offset] for offset in outcomes] == [b"0", b"2", b"3"]

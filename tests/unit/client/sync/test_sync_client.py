@@ -31,7 +31,7 @@ from distlog.errors import (
 )
 from docs.generate.public_api import INTERNAL
 from tests.support.fake_cluster import FakeCluster
-from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, numbered
+from tests.unit.client.quick_clients import LONG_TIMEOUT_S, PAUSE_S, numbered
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def cluster() -> Iterator[FakeCluster]:
 
 
 def client_of(cluster: FakeCluster) -> SyncClient:
-    return SyncClient(cluster.addresses, retry_pause_s=PAUSE_S, timeout_s=PATIENT_S)
+    return SyncClient(cluster.addresses, retry_pause_s=PAUSE_S, timeout_s=LONG_TIMEOUT_S)
 
 
 def test_a_script_writes_and_reads(cluster: FakeCluster) -> None:

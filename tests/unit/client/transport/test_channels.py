@@ -24,7 +24,7 @@ from distlog.client.transport.h2_connection import WINDOW_SIZE_MAX, Target
 from tests.fuzz.mutations import mutated
 from tests.support.process_cluster import until
 
-PATIENT = Timeouts(connect_s=20, send_ms=20_000, ping_after_s=20, ping_s=20)
+LONG_TIMEOUTS = Timeouts(connect_s=20, send_ms=20_000, ping_after_s=20, ping_s=20)
 both = pytest.mark.parametrize("kind", ["grpcio", "h2"])
 
 
@@ -38,9 +38,9 @@ async def served(kind, **handlers):
     address = f"localhost:{server.add_insecure_port('127.0.0.1:0')}"
     await server.start()
     if kind == "h2":
-        channel = Http2Channel(Target(address), PATIENT)
+        channel = Http2Channel(Target(address), LONG_TIMEOUTS)
     else:
-        channel = grpcio_channel(address, None, "", PATIENT)
+        channel = grpcio_channel(address, None, "", LONG_TIMEOUTS)
     try:
         yield server, channel
     finally:
@@ -130,7 +130,7 @@ async def test_used_up_stream_ids_open_another_connection(monkeypatch):
         assert len({await channel.unary_unary("/s/peer")(b"") for _ in range(6)}) == 3
 
 
-async def call_peer(answer, timeouts=PATIENT):
+async def call_peer(answer, timeouts=LONG_TIMEOUTS):
     """Make one call to a peer that sends `answer(h2)` and hangs up.  It goes silent after None."""
 
     async def serve(reader, writer):
@@ -212,7 +212,9 @@ async def test_calls_wait_for_the_peers_limit_of_streams():
                 writer.write(h2.data_to_send())
 
     async with await asyncio.start_server(serve, "127.0.0.1") as server:
-        channel = Http2Channel(Target(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), PATIENT)
+        channel = Http2Channel(
+            Target(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), LONG_TIMEOUTS
+        )
         try:
             assert await asyncio.gather(*map(channel.unary_unary("/s/m"), [b"a"] * 3)) == [b""] * 3
         finally:
@@ -231,7 +233,9 @@ async def test_large_token_is_sent_without_huffmans_slow_code():
             received.set_result(await reader.readuntil(b"request"))
 
     async with await asyncio.start_server(serve, "127.0.0.1") as server:
-        channel = Http2Channel(Target(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), PATIENT)
+        channel = Http2Channel(
+            Target(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), LONG_TIMEOUTS
+        )
         channel.unary_stream("/s/m")(b"request", metadata=[("authorization", token.decode())])
         data = await received
         await channel.close()
@@ -273,7 +277,7 @@ async def test_name_resolves_while_no_thread_can_start():
 
 async def test_silent_peer_fails_the_ping():
     with pytest.raises(CallFailed, match="ping timeout"):
-        await call_peer(lambda _: None, PATIENT._replace(ping_after_s=0.02, ping_s=0.05))
+        await call_peer(lambda _: None, LONG_TIMEOUTS._replace(ping_after_s=0.02, ping_s=0.05))
 
 
 @pytest.mark.seeds(40, sample=1)

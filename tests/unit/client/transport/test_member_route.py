@@ -25,7 +25,7 @@ PROBE = ("GetServers", False)
 
 
 @pytest.fixture(autouse=True)
-def patient_probes(monkeypatch):
+def long_probe_timeout(monkeypatch):
     """Otherwise a busy machine relays calls that a test expects at the advertised address."""
     monkeypatch.setattr(address_book, "PROBE_WAIT_MIN_S", 20.0)
 

@@ -29,7 +29,7 @@ async def silence_s(grace, *messages):
     now = asyncio.get_running_loop().time
     cut = asyncio.Event()
     timeout = SilenceTimeout(
-        streams.SIGN_TIMEOUT_S, explains_delay=lambda *_: grace.explains_delay(), cut=cut.set
+        streams.HEARTBEAT_TIMEOUT_S, explains_delay=lambda *_: grace.explains_delay(), cut=cut.set
     )
     grace.begin_stream()
     grace.note_heartbeat()
@@ -49,7 +49,7 @@ async def silence_s(grace, *messages):
 
 @pytest.fixture
 def grace():
-    return BatchGrace(streams.SIGN_TIMEOUT_S)
+    return BatchGrace(streams.HEARTBEAT_TIMEOUT_S)
 
 
 @run_by(on_virtual_time)

@@ -9,7 +9,7 @@ from distlog.client import Client
 from distlog.client.consuming import partition_reader
 from distlog.client.transport import streams, timeouts
 from distlog.client.transport.lines import Line
-from distlog.server.grpc import consume, signs_of_life
+from distlog.server.grpc import consume, heartbeats
 from tests.support.grpc_server import serve
 from tests.support.kafka_server import until
 from tests.support.running import run_by
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.usefixtures("each_channel")
 
 @pytest.fixture(autouse=True)
 def short_times(monkeypatch):
-    monkeypatch.setattr(signs_of_life, "INTERVAL_S", 0.02)
-    monkeypatch.setattr(streams, "SIGN_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(heartbeats, "INTERVAL_S", 0.02)
+    monkeypatch.setattr(streams, "HEARTBEAT_TIMEOUT_S", TIMEOUT_S)
     monkeypatch.setattr(timeouts, "RECHECK_S", 0.05)
 
 
@@ -45,21 +45,21 @@ def freeze_first(monkeypatch, owner, name):
     return is_frozen
 
 
-@pytest.mark.parametrize("moment", ["before the headers", "after a sign"])
+@pytest.mark.parametrize("moment", ["before the headers", "after a heartbeat"])
 @run_by(serve)
 async def test_reader_leaves_a_silent_stream(server, *, monkeypatch, moment):
     if moment == "before the headers":
         is_frozen = freeze_first(monkeypatch, consume.StartCheck, "check")
     else:
         is_frozen = freeze_first(monkeypatch, consume.BatchTail, "run")
-        freeze_first(monkeypatch, signs_of_life, "_send_for_ever")
+        freeze_first(monkeypatch, heartbeats, "_send_for_ever")
     failures = []
     async with client_at(server, failures) as client, client.consume() as records:
         waiting = asyncio.ensure_future(anext(records))
         await is_frozen.wait()
         await server.node.append(b"new")
         assert (await waiting).value == b"new"
-    assert "no sign of life" in str(failures[0])
+    assert "no heartbeat" in str(failures[0])
 
 
 @pytest.mark.slow
@@ -67,7 +67,7 @@ async def test_reader_leaves_a_silent_stream(server, *, monkeypatch, moment):
 @run_by(serve)
 async def test_reader_keeps_a_live_stream(server, *, monkeypatch, case):
     if case == "older node":
-        monkeypatch.setattr(consume, "signs_of_life", consume.contextlib.nullcontext)
+        monkeypatch.setattr(consume, "heartbeats", consume.contextlib.nullcontext)
     failures = []
     async with client_at(server, failures) as client, client.consume() as records:
         waiting = asyncio.ensure_future(anext(records))
@@ -79,7 +79,7 @@ async def test_reader_keeps_a_live_stream(server, *, monkeypatch, case):
 
 
 @run_by(serve)
-async def test_only_a_stream_that_asks_gets_signs(server):
+async def test_only_a_stream_that_asks_gets_heartbeats(server):
     plain = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest())
     await plain.initial_metadata()
     asking = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest(wants_signs_of_life=True))
@@ -94,14 +94,14 @@ async def test_only_a_stream_that_asks_gets_signs(server):
 @pytest.mark.slow
 @pytest.mark.parametrize("end", [None, "latest"])
 @run_by(serve)
-async def test_reader_gets_a_batch_that_holds_up_the_signs(server, *, monkeypatch, end):
-    def slow_signs(write):
+async def test_reader_gets_a_batch_that_holds_up_the_heartbeats(server, *, monkeypatch, end):
+    def slow_heartbeats(write):
         async def write_slowly(message):
             if len(message) > 100:
                 await is_prolonged.wait()
             await write(message)
 
-        return signs_of_life.signs_of_life(write_slowly)
+        return heartbeats.heartbeats(write_slowly)
 
     def watch_delay(stream, timeout_s, late_s):
         is_explained = explains_delay(stream, timeout_s, late_s)
@@ -113,8 +113,8 @@ async def test_reader_gets_a_batch_that_holds_up_the_signs(server, *, monkeypatc
     is_prolonged = asyncio.Event()
     explains_delay = streams.BatchStream._explains_delay
     monkeypatch.setattr(streams.BatchStream, "_explains_delay", watch_delay)
-    monkeypatch.setattr(consume, "signs_of_life", slow_signs)
-    monkeypatch.setattr(partition_reader, "SIGN_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(consume, "heartbeats", slow_heartbeats)
+    monkeypatch.setattr(partition_reader, "HEARTBEAT_TIMEOUT_S", TIMEOUT_S)
     monkeypatch.setattr(Line, "explains_delay", lambda *_: False)
     await server.node.append(bytes(200))
     async with client_at(server, []) as client:

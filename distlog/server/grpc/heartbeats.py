@@ -16,21 +16,21 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 
-# The time between two signs.  Clients wait twice as long.
+# The time between two heartbeats.  Clients wait twice as long.
 INTERVAL_S = 4.0
-# Streams that begin within this time send their signs in the same step of the event loop, which is
-# cheaper.  All streams at once would hold up Raft.
+# Streams that begin within this time send their heartbeats in the same step of the event loop,
+# which is cheaper.  All streams at once would hold up Raft.
 GROUPING_S = 0.1
-SIGN_OF_LIFE = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
+HEARTBEAT = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
 
 Write = Callable[[Any], Awaitable[None]]
 
 
 @asynccontextmanager
-async def signs_of_life(write: Write) -> AsyncIterator[Write]:
-    """Send a sign now, and further ones while the body runs.  Yield the body's `write`.
+async def heartbeats(write: Write) -> AsyncIterator[Write]:
+    """Send a heartbeat now, and further ones while the body runs.  Yield the body's `write`.
 
-    The signs continue whatever the body waits for: records, memory, a quota or an object store.
+    The heartbeats go on whatever the body waits for: records, memory, a quota or an object store.
     """
     # gRPC allows one write at a time.
     turn = asyncio.Lock()
@@ -39,7 +39,7 @@ async def signs_of_life(write: Write) -> AsyncIterator[Write]:
         async with turn:
             await write(message)
 
-    await write(SIGN_OF_LIFE)
+    await write(HEARTBEAT)
     sending = asyncio.create_task(_send_for_ever(write_in_turn))
     try:
         yield write_in_turn
@@ -55,4 +55,4 @@ async def _send_for_ever(write: Write) -> None:
         while True:
             due_at = max(due_at + INTERVAL_S, now())
             await asyncio.sleep(due_at - now())
-            await write(SIGN_OF_LIFE)
+            await write(HEARTBEAT)
