@@ -10,6 +10,8 @@ from typing import Any
 
 from google.protobuf.message_factory import GetMessageClass
 
+from distlog.api.bundles import BUNDLE_COUNT_MAX
+from distlog.api.log.v1 import log_pb2
 from distlog.records.block import Block
 from distlog.records.kafka.mirrored import BATCH_COUNT_MAX
 from distlog.server.common.limits import ServerLimits
@@ -105,7 +107,13 @@ def produce_batch(draw: Draw) -> list[Fields]:
     full = [bytes(LIMITS.batch_size_max // 4 - 8)] * 4
     block = Block.from_records(draw.choice(records, records, records, full)).encode()
     fields = {"block": bytes(block), "traceparent": draw.text("")}
-    return [_partition(draw) | _producer(draw) | fields]
+    first = _partition(draw) | _producer(draw) | fields | {"wants_bundles": True}
+    return [first, {"bundle": draw.each(lambda n: _bundled(draw, n), BUNDLE_COUNT_MAX)}]
+
+
+def _bundled(draw: Draw, number: int) -> bytes:
+    block = Block.from_records([b"record"]).encode()
+    return log_pb2.ProduceBatchRequest(block=block, **_partition(draw, number)).SerializeToString()
 
 
 def consume(draw: Draw) -> Fields:
