@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 
-from distlog.cluster.queues.outcomes import Action, Outcome
+from distlog.cluster.queues.outcomes import ACCEPTS, Action, Outcome
 from distlog.cluster.queues.redrive import Rights
 from distlog.errors import DistlogError
 from distlog.records.kafka import records_of
@@ -145,7 +145,7 @@ class Worker:
             return
         outcomes = [Outcome(*job, self._action(job), delay_ms=400) for job in self.held]
         now_ms = log.clock.wall_ms()
-        history.accept_sent |= {each[:2] for each in outcomes if each.action is Action.ACCEPT}
+        history.accept_sent |= {each[:2] for each in outcomes if each.action in ACCEPTS}
         counted, pending = log.queues.settle(member, outcomes, accepts_late=True)
         for each in outcomes:
             if history.locks.get((term, each[:2]), [None])[0] is member:
@@ -154,7 +154,7 @@ class Worker:
         self.held = []
         now = self.cluster.loop.time()
         for each, counts in zip(outcomes, counted, strict=True):
-            if counts and each.action is Action.ACCEPT:
+            if counts and each.action in ACCEPTS:
                 history.accepted_at.setdefault(each[:2], now)
             elif counts and each.action is Action.RETRY:
                 history.retried[each[:2]] = now, now_ms + each.delay_ms
@@ -162,7 +162,8 @@ class Worker:
     def _action(self, job):
         if job[1] % 20 == 7:
             return self.random.choices([Action.RETRY, Action.REJECT], [4, 1])[0]
-        return self.random.choices([Action.ACCEPT, Action.RETRY, Action.RETURN], [8, 1, 1])[0]
+        accept = ACCEPTS[job[1] % 2]
+        return self.random.choices([accept, Action.RETRY, Action.RETURN], [8, 1, 1])[0]
 
 
 async def send_back(cluster):
