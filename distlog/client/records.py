@@ -28,8 +28,9 @@ STRUCTURED = ATTRIBUTE_STRUCTURED
 NULLABLE = 2
 # A record of a Kafka batch, with a time of its own.
 TIMED = 3
-# A STRUCTURED record with a key begins with this byte.
+# A STRUCTURED record begins with one of these bytes if it has a key, or only a value.
 KEY_TAG = b"\x0a"
+VALUE_TAG = b"\x1a"
 HEADER_PAIR = attrgetter("name", "value")
 
 
@@ -92,8 +93,10 @@ def as_nullable(data: bytes, form: int) -> bytes:
     """Convert a PLAIN or STRUCTURED record to the form NULLABLE."""
     if form == PLAIN:
         return loose_record(data, None, (), NO_TIME)
-    record = structured_record(0, data, NO_TIME)
-    return loose_record(record.value, record.key, record.headers, NO_TIME)
+    record = log_pb2.Record.FromString(data)
+    key = record.key if data.startswith(KEY_TAG) else None
+    headers = list(map(HEADER_PAIR, record.headers[:])) if record.headers else ()
+    return loose_record(record.value, key, headers, NO_TIME)
 
 
 def structured(value: bytes, key: bytes | None, headers: Iterable[tuple[str, bytes]]) -> bytes:

@@ -43,7 +43,15 @@ from distlog.client.producing.backlog import BlockSerials
 from distlog.client.producing.callers import Caller
 from distlog.client.producing.futures import AnyFuture
 from distlog.client.producing.losses import Receipts
-from distlog.client.records import KEY_TAG, PLAIN, STRUCTURED, TIMED, block_of, structured
+from distlog.client.records import (
+    KEY_TAG,
+    PLAIN,
+    STRUCTURED,
+    TIMED,
+    VALUE_TAG,
+    block_of,
+    structured,
+)
 from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
 from distlog.errors import DistlogError, InvalidRequest
@@ -458,7 +466,7 @@ class Window:
         block = self._open[partition]
         room = min(ALONE_SIZE_MIN, self.adaptive_limit.batch_size - block.size) - PREFIX_SIZE
         record = structured(value, None, ()) if len(value) < room else None
-        if record is None or len(record) > room or _has_time(record, STRUCTURED):
+        if record is None or len(record) > room:
             return self.add(value, PLAIN, waiter, partition, serial, caller)
         # A compacted topic refuses the value's block, and must still get the records before it.
         is_new = not block.converted and all(data.startswith(KEY_TAG) for data in block.records)
@@ -823,4 +831,6 @@ class Window:
 
 def _has_time(record: bytes, form: int) -> bool:
     """Tell whether a stored record may have a time or a delay, which the leader can refuse."""
-    return form == TIMED or (form != PLAIN and DELAY_HEADER in record)
+    if form == PLAIN or (form == STRUCTURED and record.startswith(VALUE_TAG)):
+        return False
+    return form == TIMED or DELAY_HEADER in record

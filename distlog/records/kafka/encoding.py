@@ -140,6 +140,11 @@ def encode_all_placed(indexes: Numbers, fields: Sequence[bytes], deltas_ms: Numb
 def _varint(number: int) -> bytes:
     """Return a number of 0 or more, zigzag-encoded."""
     rest = number << 1
+    # Each record has at least five numbers, and most of them need no loop.
+    if rest < 1 << 7:
+        return rest.to_bytes()
+    if rest < 1 << 14:
+        return ((rest & 127 | 128) << 8 | rest >> 7).to_bytes(2)
     octets = bytearray()
     while rest > 127:
         octets.append(rest & 127 | 128)

@@ -17,7 +17,7 @@ one_node = run_by(simulated, ("a",))
 SIZE_MAX = 2000
 HEADERS = (("trace", b"1"),)
 SHAPES = [
-    {"value": b"plain"},
+    {"value": b"only names " + DELAY_HEADER},
     {"value": b""},
     {"value": b"keyed", "key": b"k"},
     {"value": b"", "key": b""},
@@ -29,7 +29,6 @@ UNUSUAL = [
     BAD_DELAY,
     BAD_TIME,
     {"value": None, "key": b"k"},
-    {"value": DELAY_HEADER},
     {"value": bytes(SIZE_MAX)},
     {"value": bytes(SIZE_MAX + 1)},
     {"value": bytes(ALONE_SIZE_MIN), "key": b"k"},
