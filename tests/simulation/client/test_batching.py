@@ -46,13 +46,11 @@ async def test_busy_partition_holds_back_no_quiet_one(cluster):
     async with client_of(cluster) as client:
         await client.create_topic("t", partition_count=2)
         async with client.producer("t", batch_record_count=2) as producer:
-            for _ in range(2):
-                producer.produce_nowait(b"busy", partition=0)
             quiet = producer.produce_nowait(b"quiet", partition=1)
-            for _ in range(100):
-                for _ in range(2):
-                    producer.produce_nowait(b"busy", partition=0)
-                await asyncio.sleep(0.0005)
+            busy = [producer.produce_nowait(b"busy", partition=0) for _ in range(100)]
+            for index in range(200):
+                await busy[index]
+                busy.append(producer.produce_nowait(b"busy", partition=0))
             assert quiet.done()
 
 
