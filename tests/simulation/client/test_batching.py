@@ -55,6 +55,33 @@ async def test_busy_partition_holds_back_no_quiet_one(cluster):
 
 
 @one_node
+async def test_busy_partition_holds_back_no_commit(cluster):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=2)
+        await client.produce("default", b"input")
+        async with (
+            client.producer("t", batch_record_count=2) as producer,
+            client.consume("default", group="g", commit_interval_s=0.01) as inputs,
+        ):
+            await anext(inputs)
+            producer.produce_nowait(b"result", partition=1)
+            busy = [producer.produce_nowait(b"busy", partition=0) for _ in range(100)]
+
+            async def await_commit():
+                while (await client.describe_group("g")).partitions[0].offset != 1:
+                    await inputs.take(1, timeout_s=0.01)
+
+            committed = asyncio.create_task(await_commit())
+            for index in range(5000):
+                await busy[index]
+                busy.append(producer.produce_nowait(b"busy", partition=0))
+                if committed.done():
+                    break
+            assert not committed.cancel(), "the commit still waits"
+            committed.result()
+
+
+@one_node
 async def test_linger_counts_from_the_oldest_open_record(cluster):
     async with client_of(cluster) as client:
         await client.create_topic("t", partition_count=9)
