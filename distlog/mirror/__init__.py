@@ -9,7 +9,7 @@ messages call "here".
     mirror.py      runs both copiers until it is cancelled
     preview.py     --dry-run
     promotion.py   --promote and --failover
-    stranded.py    moves the groups that a promotion would leave out of range
+    group_range.py moves the groups that a promotion would leave out of range
     obstacles.py   decides whether a topic can be copied
     omissions.py   names the topics and settings that are not copied
     settings.py    translates a topic's settings

@@ -11,12 +11,12 @@ from distlog.client.admin import list_available
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each
+from distlog.mirror.group_range import move_groups_into_range
 from distlog.mirror.groups import NO_GROUPS, further_text, readers_by_topic, readers_text
 from distlog.mirror.mirror import FOLLOW_INTERVAL_S, REPORT_INTERVAL_S, Mirror
 from distlog.mirror.omissions import omission_lines, settings_text
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.schema_ids import skip_schema_ids
-from distlog.mirror.stranded import move_stranded_groups
 from distlog.mirror.topics import problem_text
 from distlog.mirror.values import MirrorOptions, SourceGroups, TopicStopped
 from distlog.records.partitions import TopicPartition
@@ -62,7 +62,7 @@ class Promotion:
         self._ends: dict[str, Sequence[int]] = {}
         # When the latest of these topics will have stood still for long enough.
         self._quiet_at = 0.0
-        # The target's starts of each topic when its stranded groups were last moved.
+        # The target's starts of each topic when its groups were last moved into range.
         self._starts: dict[str, list[int]] = {}
 
     async def run(self) -> list[str]:
@@ -89,14 +89,14 @@ class Promotion:
         groups = await mirror.groups.copy(is_thorough=True)
         _refuse([*groups.failures, *self._moving_groups(before, groups)])
         _refuse(await self._endangered_groups())
-        await self._move_stranded_groups()
+        await self._move_groups_into_range()
         await self._skip_schema_ids()
         # These steps took time, in which a producer may have returned.
         await self._survey()
         if not self._is_complete():
             _refuse(self._unfinished())
         # The survey may have copied another trim.
-        await self._move_stranded_groups()
+        await self._move_groups_into_range()
         self._list_groups(groups)
         self._list_omissions()
         topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
@@ -183,7 +183,7 @@ class Promotion:
                 reasons.append(f"group {name!r} {problem}: stop its consumers")
         return reasons
 
-    async def _move_stranded_groups(self) -> None:
+    async def _move_groups_into_range(self) -> None:
         client = self._mirror.client
         # A survey describes the topics before it trims them.
         listed, unavailable = await list_available(client)
@@ -195,7 +195,7 @@ class Promotion:
             if topic.name in self._topics.copies and starts != self._starts.get(topic.name):
                 self._starts[topic.name] = starts
                 changed.append(topic)
-        _refuse(await move_stranded_groups(client, changed, self._clock.wall_ms(), self._report))
+        _refuse(await move_groups_into_range(client, changed, self._clock.wall_ms(), self._report))
 
     async def _endangered_groups(self) -> list[str]:
         """Return a reason for each group that would lose records once the retention applies.
@@ -283,7 +283,7 @@ async def fail_over(
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
     # Programs may register schemas as soon as they can write.
     await _skip_schema_ids(client, clock, report, "--failover")
-    for problem in await move_stranded_groups(client, mirrors, clock.wall_ms(), report):
+    for problem in await move_groups_into_range(client, mirrors, clock.wall_ms(), report):
         report.warn(problem)
     failures = await _promote_topics(client, mirrors, clock, report)
     for name in unknown:

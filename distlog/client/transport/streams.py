@@ -333,7 +333,7 @@ class BatchStream:
         )
         self._wants_heartbeats = request.wants_signs_of_life
         self._has_heartbeats = False
-        self._sign_timeout = SilenceTimeout(
+        self._heartbeat_timeout = SilenceTimeout(
             HEARTBEAT_TIMEOUT_S,
             explains_delay=self._explains_delay,
             cut=self._cut_silent,
@@ -400,20 +400,19 @@ class BatchStream:
     async def _read_all(self) -> None:
         try:
             if self._wants_heartbeats:
-                # Every node sends the headers at once.  Only a first heartbeat promises
-                # further ones,
-                # because an older node ignores the wish.
-                self._sign_timeout.begin_wait()
+                # Every node sends the headers at once.  Only a first heartbeat promises further
+                # ones, because an older node ignores the wish.
+                self._heartbeat_timeout.begin_wait()
                 await self._call.initial_metadata()
-                self._sign_timeout.end_wait()
+                self._heartbeat_timeout.end_wait()
             while self._end is None or self._next_offset < self._end:
                 while self._batches and self._size >= self._prefetch_size:
                     self._room.clear()
                     await self._room.wait()
                 if self._has_heartbeats:
-                    self._sign_timeout.begin_wait()
+                    self._heartbeat_timeout.begin_wait()
                 self._take(await self._call.read())
-                self._sign_timeout.end_wait()
+                self._heartbeat_timeout.end_wait()
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if not self._problem or task is None or task.cancelling():
@@ -428,7 +427,7 @@ class BatchStream:
         except BaseException as failure:
             self._failure = failure
         finally:
-            self._sign_timeout.stop()
+            self._heartbeat_timeout.stop()
             self._ready.set()
 
     def _take(self, data: Any) -> None:

@@ -26,7 +26,7 @@ class Candidate(NamedTuple):
     backlog: tuple[int, ...]
     name: str
     has_members: bool
-    # The time of the last sign of life; 0: unknown.
+    # The time of the last activity; 0: unknown.
     active_ms: int
 
 

@@ -143,7 +143,7 @@ async def test_consumer_reads_in_its_rack(cluster: SimulatedCluster, *, version:
 
 
 @run_by(simulated, read_offers=RACKS)
-async def test_session_hears_of_a_replica_without_news(cluster: SimulatedCluster) -> None:
+async def test_session_hears_of_a_replica_without_new_records(cluster: SimulatedCluster) -> None:
     consumer = Consumer(await begin(cluster), "b")
     await cluster.machines["n2"].stop()
     await asyncio.sleep(NOTICED_S)

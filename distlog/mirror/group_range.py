@@ -1,6 +1,6 @@
 """Moves the groups that a promotion would leave out of range.
 
-Kafka's consumers would skip to the end by default.  A group is stranded in two ways:
+Kafka's consumers would skip to the end by default.  A group gets out of range in two ways:
 
 - It is below its partition's start.  The copy of a trim can overtake that of the commit before it.
 - It is in a gap, as at a transaction's marker, which expires with the record before it.
@@ -24,7 +24,7 @@ RISK = (
 )
 
 
-async def move_stranded_groups(
+async def move_groups_into_range(
     client: Client, topics: Collection[TopicRange], now_ms: int, report: MirrorReport
 ) -> list[str]:
     """Raise the offsets of groups without members, but past no record.  Return the failures."""
