@@ -6,7 +6,10 @@ from itertools import count
 
 import pytest
 
+from distlog import JobRef
 from distlog.celery.protocol import Publish
+from distlog.client.transport.attempts import AMBIGUOUS
+from distlog.errors import DistlogError
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.configs import TRIMS_FINISHED
 from distlog.state.shards.records import MovePhase
@@ -305,3 +308,116 @@ def is_flaky(number):
 @pytest.mark.seeds(20, sample=1)
 def test_each_key_keeps_its_order(seed):
     sharded(lambda shards: OrderedSchedule(shards).run(), 3, seed, replicated_log=EAGER)
+
+
+class ActionSchedule(Schedule):
+    """The same moves and crashes, while an operator retries, cancels, pauses and resumes.
+
+    Some jobs wait for an hour, so they end only by an action.
+    """
+
+    def __init__(self, shards, is_ordered):
+        super().__init__(shards)
+        self.is_ordered = is_ordered
+        self.written = []
+        self.running = set()
+        self.succeeded = set()
+        # The jobs whose cancellation was `done`, and those for which its answer may be lost.
+        self.cancelled = set()
+        self.doubtful = set()
+        self.faults = []
+        # By key.
+        self.last_offsets = defaultdict(int)
+
+    async def produce(self, client):
+        operating = asyncio.create_task(self.operate())
+        while not self.is_over:
+            number = self.random.randrange(6)
+            key = b"%d" % number
+            due_ms = self.clock.wall_ms() + 3_600_000 if self.random.random() < 0.1 else None
+            place = {"key": key, "partition": number % 2}
+            offset = await client.produce("jobs", b"", deliver_at_ms=due_ms, **place)
+            self.written.append(JobRef("jobs", offset=offset, **place))
+            await asyncio.sleep(self.random.uniform(0, 0.3))
+        await operating
+        await client.resume_queue("q")
+        results = set()
+        while results != {"finished"}:
+            await asyncio.sleep(2)
+            results = {job.result for job in await client.retry_jobs("q", self.written)}
+
+    async def move_once(self, client):
+        # A move waits for the running jobs, so its own election meets none.
+        (owner,) = (await client.describe_topic("jobs")).shards
+        running = [job for job in self.written if job in self.running]
+        self.shards[owner].leader().crash()
+        await self.cancel(running)
+        await self.shards.restart_all()
+        await self.shards.ready()
+        await super().move_once(client)
+
+    async def operate(self):
+        async with client_of(self.shards[0], timeout_s=120) as client:
+            await asyncio.sleep(1)
+            while not self.is_over:
+                ended = self.succeeded | self.cancelled | self.doubtful
+                left = [job for job in self.written if job not in ended] or self.written
+                jobs = list(dict.fromkeys(map(self.random.choice, (left[:6], left, self.written))))
+                choice = self.random.random()
+                if choice < 0.3:
+                    await self.cancel(jobs)
+                elif choice < 0.6:
+                    await client.retry_jobs("q", jobs)
+                elif choice < 0.7:
+                    await client.retry_all_jobs("q")
+                elif choice < 0.75:
+                    await client.pause_queue("q")
+                else:
+                    await client.resume_queue("q")
+                await asyncio.sleep(self.random.uniform(0, 0.3))
+
+    async def cancel(self, jobs):
+        errors = []
+
+        def note(*facts):
+            errors.extend(each for each in facts if isinstance(each, DistlogError))
+
+        async with client_of(self.shards[0], timeout_s=120, on_retry=note) as client:
+            changed = await client.cancel_jobs("q", jobs, dead_letter=self.random.random() < 0.3)
+        for job, answer in zip(jobs, changed, strict=True):
+            if answer.result == "done":
+                if job in self.running | self.succeeded | self.cancelled:
+                    self.faults.append(f"{job} was cancelled too late")
+                self.cancelled.add(job)
+            elif any(isinstance(each, AMBIGUOUS) for each in errors):
+                self.doubtful.add(job)
+
+    async def handle(self, job):
+        ref = JobRef("jobs", job.partition, job.offset, job.key)
+        if ref in self.cancelled:
+            self.faults.append(f"{ref} ran after its cancellation")
+        is_beside = any(other.key == job.key for other in self.running)
+        if self.is_ordered and (is_beside or job.offset < self.last_offsets[job.key]):
+            self.faults.append(f"{ref} ran out of order")
+        self.last_offsets[job.key] = job.offset
+        self.running.add(ref)
+        await asyncio.sleep(self.random.choice((0.05, 0.2, 0.5, 3)))
+        self.running.discard(ref)
+        if is_flaky(job.offset) and job.attempt == 1:
+            job.retry(3600)
+        else:
+            self.succeeded.add(ref)
+
+    async def run(self):
+        await create(self.shards, (0, 0))
+        async with client_of(self.shards[0], timeout_s=120) as client:
+            await self.work_through_moves(client, ordered=self.is_ordered)
+        assert self.faults == []
+        assert set(self.written) == self.succeeded | self.cancelled | self.doubtful
+        assert self.cancelled
+
+
+@pytest.mark.seeds(20, sample=1)
+def test_actions_meet_elections_and_moves(seed):
+    is_ordered = seed % 3 < 2
+    sharded(lambda shards: ActionSchedule(shards, is_ordered).run(), 3, seed, replicated_log=EAGER)
