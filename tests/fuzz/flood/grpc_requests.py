@@ -267,7 +267,12 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Log.ConsumeStream": consume,
     "log.v1.Log.ConsumeRecords": consume,
     "log.v1.Log.ConsumeBatch": lambda draw: (
-        consume(draw) | {"attributes_known": draw.unsigned(0), "counts_partitions": draw.flag()}
+        consume(draw)
+        | {
+            "attributes_known": draw.unsigned(0),
+            "counts_partitions": draw.flag(),
+            "wants_runs": draw.flag(),
+        }
     ),
     "log.v1.Log.OffsetForTime": lambda draw: (
         _partition(draw) | {"timestamp_ms": draw.signed(0, 64)}
