@@ -47,6 +47,7 @@ from distlog.errors import (
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from tests.support.client_faults import REFUSALS, UNTOLD, Fault
 from tests.support.fake_services import Broken, FakeClusterService, FakeLogService, Muted, fail
+from tests.support.process_cluster import random_host
 
 REMEMBERED_COUNT = 16
 RECORD_SIZE_MAX = 1 << 20
@@ -90,10 +91,11 @@ class FakeCluster:
         remembers: bool = True,
         message_size_max: int = -1,
         stream_count_max: int = 1_000_000,
-        host: str = "127.0.0.1",
+        host: str = "",
     ) -> None:
         """Listen on `host`, with at most `stream_count_max` concurrent calls on a connection."""
-        self.host = host
+        # On a shared address, a node of another test could take the port of a stopped node.
+        self.host = host or random_host()
         self.nodes = [FakeNode(self, f"n{number}") for number in range(1, node_count + 1)]
         # Node id -> whether it is a learner.
         self.members = {"n1": False, "n2": False, "n3": False}

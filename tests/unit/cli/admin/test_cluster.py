@@ -122,7 +122,7 @@ async def test_status_and_doctor_ask_every_address(
         return ["127.0.0.1", "127.0.0.2"] if name == "localhost" else [name]
 
     monkeypatch.setattr(addresses, "resolve", resolve)
-    async with FakeCluster() as old, FakeCluster() as restored:
+    async with FakeCluster() as old, FakeCluster(host="127.0.0.1") as restored:
         old.cluster_id = "c1"
         restored.cluster_id = "c2"
         named = restored.addresses[0].replace("127.0.0.1", "localhost")

@@ -54,8 +54,8 @@ async def hidden(node_count=3, *, are_silent=False):
 
 
 @asynccontextmanager
-async def other_node(cluster_id="other"):
-    async with FakeCluster(node_count=1) as cluster:
+async def other_node(cluster_id="other", host=""):
+    async with FakeCluster(node_count=1, host=host) as cluster:
         cluster.cluster_id = cluster_id
         yield cluster.nodes[0]
 
@@ -93,7 +93,7 @@ async def test_hint_proves_nothing():
 async def test_proof_ends_with_its_connection(monkeypatch):
     monkeypatch.setattr(routing, "POLL_INTERVAL_S", 1000.0)
     monkeypatch.setattr(routing, "POLL_AGE_MAX_S", 1000.0)
-    async with FakeCluster() as cluster, other_node() as stranger:
+    async with FakeCluster() as cluster, other_node(host=cluster.host) as stranger:
         leader, follower, _ = cluster.nodes
         async with client_at(follower.address) as client:
             await client.create_topic("before")
