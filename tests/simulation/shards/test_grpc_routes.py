@@ -128,7 +128,7 @@ async def test_spreading_stops_released_clients_truthfully(shards, *, has_rule, 
         producer = await old.open_producer("t", answer_timeout_s=1)
         consumers = [old.consume("t"), old.consume("t", group="g")]
         with monkeypatch.context() as lost:
-            lost.setattr(ProduceBatchCall, "_answer", lambda *_: asyncio.Future())
+            lost.setattr(ProduceBatchCall, "_respond", lambda *_: asyncio.Future())
             unanswered = await producer.produce(b"written")
             for consumer in consumers:
                 assert (await anext(consumer)).value == b"written"
