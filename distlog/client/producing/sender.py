@@ -414,8 +414,10 @@ class Sender:
         self.progress_at = self._watch.now()
         self._pacing.answered(self._loop.time() - block.cut_at)
         self._is_failing = False
-        self._on_acknowledged(block, response)
-        self.changed.set()
+        try:
+            self._on_acknowledged(block, response)
+        finally:
+            self.changed.set()
         if self._refusal is not None and self.window.needs_no_answers:
             raise self._refusal
 
