@@ -86,8 +86,9 @@ function jobColumns({ jobs, time_ms }) {
   const due = (/** @type {Job} */ { due_ms }) =>
     due_ms > time_ms ? h("span", { title: time(due_ms) }, `in ${duration(due_ms - time_ms)}`) : "now";
   const task = (/** @type {Job} */ job) => [job.task_name, h("br"), h("code", {}, job.task_id)];
+  const jobHeading = jobs.some((job) => job.key && !job.task_id) ? "Job and key" : "Job";
   return {
-    [jobs.some((job) => job.key && !job.task_id) ? "Job and key" : "Job"]: (job) => [recordLink(job.topic, job.partition, job.offset), keyText(job)],
+    [jobHeading]: (job) => [recordLink(job.topic, job.partition, job.offset), keyText(job)],
     ...(jobs.some((job) => job.task_name) && { Task: task }),
     State: (job) => badge(job.state, TONES[job.state]),
     "#Attempts": (job) => count(job.attempt_count),
