@@ -52,6 +52,11 @@ async def connected_socket(host: str, port: int, random: Random | None = None) -
     return await _first_of(addresses)
 
 
+def is_resolving(host: str, port: int) -> bool:
+    """Tell whether an attempt's look-up is still unanswered.  The next attempt would share it."""
+    return (os.getpid(), host, port) in _LOOKUPS
+
+
 async def _resolve(host: str, port: int) -> list[Any]:
     with contextlib.suppress(socket.gaierror):
         return socket.getaddrinfo(

@@ -17,6 +17,7 @@ import msgspec
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import host_and_port, is_loopback
+from distlog.base.dialing import is_resolving
 from distlog.base.disk import SYNC_WAIT_MAX_S
 from distlog.base.display import count_text, duration_text, names_text
 from distlog.base.flags import differing_flags
@@ -25,6 +26,9 @@ from distlog.errors.shortages import DELETE_RECORDS, shortage_of
 from distlog.server.common.failover import Weaknesses
 
 PROBE_TIMEOUT_S = 2.0
+# The limit of a second probe, if the first one ended during its look-up.  A resolver loses 5 s at
+# each dead name server.
+SLOW_PROBE_TIMEOUT_S = 10.0
 # The pause before a second look.  Nodes dial a restarted peer within a second.
 SECOND_LOOK_S = 2.0
 ISSUER_REMEDY = (
@@ -175,16 +179,20 @@ async def _probe(address: str, network: Network) -> str:
     place = host_and_port(address)
     if place is None:
         return "it is not HOST:PORT"
-    try:
-        async with asyncio.timeout(PROBE_TIMEOUT_S):
-            await network.connect(_HangUp, *place)
-    except TimeoutError:
-        return f"no answer within {PROBE_TIMEOUT_S:g} s"
-    except ConnectionRefusedError:
-        return "the connection is refused"
-    except (OSError, UnicodeError) as error:
-        return getattr(error, "strerror", None) or str(error)
-    return ""
+    for timeout_s in (PROBE_TIMEOUT_S, SLOW_PROBE_TIMEOUT_S):
+        try:
+            async with asyncio.timeout(timeout_s):
+                await network.connect(_HangUp, *place)
+        except TimeoutError:
+            if not is_resolving(*place):
+                return f"no answer within {timeout_s:g} s"
+        except ConnectionRefusedError:
+            return "the connection is refused"
+        except (OSError, UnicodeError) as error:
+            return getattr(error, "strerror", None) or str(error)
+        else:
+            return ""
+    return "no name server answers in time"
 
 
 def examine(
