@@ -233,6 +233,8 @@ class Outcome(NamedTuple):
     reason: str = ""
     # In an ordered queue: if another worker has the job by now, accept when its lock ends.
     outlasts_lock: bool = False
+    # With `outlasts_lock`: also wait if this worker itself has the job again.
+    is_lock_over: bool = False
 
 
 ACCEPTED = Outcome(ACCEPT)

@@ -41,9 +41,11 @@ class Action(Enum):
     RETURN = auto()
     # ACCEPT.  If another member has the lock in an ordered queue, accept when that lock ends.
     LASTING_ACCEPT = auto()
+    # LASTING_ACCEPT for an earlier delivery.  It also waits for the member's own present lock.
+    STALE_ACCEPT = auto()
 
 
-ACCEPTS = (Action.ACCEPT, Action.LASTING_ACCEPT)
+ACCEPTS = (Action.ACCEPT, Action.LASTING_ACCEPT, Action.STALE_ACCEPT)
 
 
 class Outcome(NamedTuple):
@@ -98,6 +100,11 @@ class Outcomes:
             dispatcher = dispatchers[partition_id]
             lock = None if dispatcher is None else dispatcher.locks.get(offset)
             is_counted = lock is not None and lock.member is member
+            if lock is not None and is_counted and action is Action.STALE_ACCEPT:
+                # The member may still begin the later delivery, so the key must wait.
+                lock.is_accepted = True
+                counted.append(True)
+                continue
             if lock is not None and lock.is_accepted and is_counted and action is not Action.RENEW:
                 action = Action.ACCEPT
             if action in ACCEPTS:
@@ -141,7 +148,7 @@ class Outcomes:
         lock = dispatcher.locks.get(offset)
         if lock is not None and queue.settings.is_ordered:
             # The next job of the key must wait for the member that has the lock.
-            if outcome.action is Action.LASTING_ACCEPT:
+            if outcome.action is not Action.ACCEPT:
                 lock.is_accepted = True
             return False
         # A late accept may split a row, so it needs room.  The look-ahead limits the heads.

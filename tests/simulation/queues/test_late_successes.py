@@ -1,4 +1,4 @@
-"""In an ordered queue, a delivery succeeds while another member has the job's lock."""
+"""In an ordered queue, a delivery succeeds while a later delivery has the job's lock."""
 
 import asyncio
 
@@ -37,6 +37,18 @@ async def test_job_is_finished_at_any_end_of_the_other_lock(cluster, *, end):
         assert await settle(log, other, [0], Action[end]) == [True]
     assert await take(log, late) == {1: 1}
     assert log.queues.settling.counts["accepted"] == 1
+
+
+@pytest.mark.parametrize("end", ["ACCEPT", "RETRY", "RETURN"])
+@run_by(simulated, ONE)
+async def test_stale_accept_waits_for_the_members_own_lock(cluster, *, end):
+    log, other, holder = await with_second_attempt(cluster)
+    # A worker repeats its outcomes after a lost confirmation.
+    for _ in range(2):
+        assert await settle(log, holder, [0], Action.STALE_ACCEPT) == [True]
+    assert await take(log, other) == {}
+    assert await settle(log, holder, [0], Action[end]) == [True]
+    assert await take(log, other) == {1: 1}
 
 
 @run_by(simulated, ONE)

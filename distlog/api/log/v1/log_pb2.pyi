@@ -1968,18 +1968,20 @@ class JobIds(_message.Message):
     def __init__(self, partition_id: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class JobOutcomes(_message.Message):
-    __slots__ = ("jobs", "action", "delay_ms", "reason", "outlasts_lock")
+    __slots__ = ("jobs", "action", "delay_ms", "reason", "outlasts_lock", "is_lock_over")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     ACTION_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     OUTLASTS_LOCK_FIELD_NUMBER: _ClassVar[int]
+    IS_LOCK_OVER_FIELD_NUMBER: _ClassVar[int]
     jobs: JobIds
     action: JobAction
     delay_ms: int
     reason: str
     outlasts_lock: bool
-    def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., outlasts_lock: _Optional[bool] = ...) -> None: ...
+    is_lock_over: bool
+    def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., outlasts_lock: _Optional[bool] = ..., is_lock_over: _Optional[bool] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
     __slots__ = ("jobs", "confirmation", "is_empty", "has_jobs", "shards")

@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from distlog import Client, SyncClient
-from distlog.client.consuming import queue_places
+from distlog.client.consuming import queue_places, queue_session
 from distlog.errors import JobLockLost, WorkerStuck
+from tests.support.process_cluster import until
 from tests.support.running import TEST_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
@@ -131,6 +132,40 @@ def test_success_beyond_the_lock_finishes_the_job(worker, call):
         assert other.take(1, timeout_s=0.2) == []
         again.retry().wait()
         assert next_job(other) == (b"second", 1)
+
+
+def test_late_success_keeps_the_key_of_a_prefetched_attempt(distlog, worker, call, monkeypatch):
+    monkeypatch.setattr(queue_session, "PREFETCH_AGE_MAX_S", TEST_TIMEOUT_S)
+    again = SlowCall()
+    again.error = OSError
+
+    def handle(job):
+        if not job.key:
+            # With a free place, the worker would park the second attempt.
+            job.accept()
+            again.may_end.wait(TEST_TIMEOUT_S)
+        elif job.attempt == 1:
+            call(job)
+        else:
+            jobs.stop()
+            again(job)
+
+    def is_redelivered():
+        return any(job.attempt_count == 2 for job in log.list_jobs(distlog.topic).jobs)
+
+    jobs = worker(time_limit_s=1, lock_s=3, prefetch=1)
+    with SyncClient(distlog.address) as log, ThreadPoolExecutor() as pool:
+        log.produce(distlog.topic, b"without a key")
+        ended = pool.submit(jobs.run, handle, concurrency=2)
+        try:
+            assert call.has_begun.wait(TEST_TIMEOUT_S)
+            asyncio.run(until(lambda: asyncio.to_thread(is_redelivered), "the second attempt"))
+            call.may_end.set()
+            assert again.has_begun.wait(TEST_TIMEOUT_S)
+            assert job_after(again, worker(lock_s=3)) == (b"second", 1)
+        finally:
+            jobs.stop()
+        ended.result()
 
 
 def test_own_late_accept_has_no_effect(worker):
