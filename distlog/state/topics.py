@@ -680,9 +680,7 @@ class Topics:
         self, log_id: int, limits: SegmentLimits, raft_index: int, start_offset: int = 0
     ) -> Log:
         path = self._log_path(log_id)
-        log = Log.create(
-            self._disk, path, limits, self._cache, durable=False, start_offset=start_offset
-        )
+        log = Log.create(self._disk, path, limits, self._cache, start_offset=start_offset)
         self._created_at = raft_index
         self._dirty[log_id] = raft_index
         return log

@@ -38,13 +38,13 @@ from distlog.state.producers import ProducerTable
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import Journal, JournalEntry
 from distlog.storage.journal_directory import Pairing
-from distlog.storage.log import Log
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 from distlog.storage.stored_times import StoredTime, encode_times
 from tests.support.paths import DATA
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.synced_logs import synced_log
 
 GOLDEN = DATA / "golden"
 TIME_MS = 1_700_000_000_000
@@ -178,7 +178,7 @@ def level_2_image() -> CheckpointImage:
 
 def log_files(disk: SimulatedDisk) -> None:
     """A log of two batches, one of each kind of records."""
-    log = Log.create(disk, "/log", LIMITS)
+    log = synced_log(disk, "/log", LIMITS)
     log.append(PLAIN, timestamp_ms=TIME_MS, raft_index=7, term=3)
     log.append(STRUCTURED, timestamp_ms=TIME_MS + 1, raft_index=9, term=3)
     log.close()
@@ -186,7 +186,7 @@ def log_files(disk: SimulatedDisk) -> None:
 
 def kafka_log_files(disk: SimulatedDisk) -> None:
     """A log with Kafka batches between plain records."""
-    log = Log.create(disk, "/log", LIMITS)
+    log = synced_log(disk, "/log", LIMITS)
     kafka = Block.join([Block.from_kafka(batch) for batch in KAFKA_BATCHES])
     for number, block in enumerate((PLAIN, kafka, PLAIN)):
         log.append(block, timestamp_ms=TIME_MS + number, raft_index=7 + number, term=3)

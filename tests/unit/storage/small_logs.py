@@ -6,6 +6,7 @@ from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.log_mark import LogMark
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.synced_logs import synced_log
 
 SMALL = SegmentLimits(store_size_max=100, row_count_max=5)
 ALL = 1 << 40
@@ -31,7 +32,7 @@ def marked_log(count: int = 12) -> tuple[SimulatedDisk, LogMark]:
     The segments begin at 0, 5 and 10.
     """
     disk = SimulatedDisk()
-    log = Log.create(disk, "/log", SMALL)
+    log = synced_log(disk, "/log", SMALL)
     for number in range(12):
         append(log, b"%d" % number)
     mark = log.mark()

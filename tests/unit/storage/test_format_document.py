@@ -10,9 +10,10 @@ import pytest
 from distlog.records.block import Block
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.invariants import Invariant
-from distlog.storage.log import Log, SegmentLimits
+from distlog.storage.log import SegmentLimits
 from tests.support.paths import ROOT
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.synced_logs import synced_log
 
 DOCUMENT = (ROOT / "docs" / "change" / "formats.md").read_text("utf-8")
 
@@ -35,7 +36,7 @@ def table(heading: str) -> list[tuple[int, int]]:
 def written() -> dict[str, bytes]:
     """The files of the example's log."""
     disk = SimulatedDisk()
-    log = Log.create(disk, "/log", SegmentLimits())
+    log = synced_log(disk, "/log", SegmentLimits())
     block = Block.from_records([b"hello", b"world!!!"])
     log.append(block, timestamp_ms=1_700_000_000_000, raft_index=7, term=3)
     log.close()

@@ -22,6 +22,7 @@ from tests.support.damage import content
 from tests.support.kafka_batches import kafka_block
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.single_reads import read_record
+from tests.support.synced_logs import synced_log
 
 X = Block.from_records([b"x"])
 LARGEST = Block.from_records([bytes(BUFFERED_BATCH_SIZE_MAX - 8)])
@@ -66,7 +67,7 @@ def test_buffering_changes_no_read_and_no_file(written_max: int) -> None:
     cache = SegmentCache(written_max=written_max)
     limits = SegmentLimits(store_size_max=50_000)
     pairs = [
-        (Log.create(disks[0], path, limits), Log.create(disks[1], path, limits, cache))
+        (synced_log(disks[0], path, limits), Log.create(disks[1], path, limits, cache))
         for path in ("/a", "/b", "/c")
     ]
     buffered_count = 0

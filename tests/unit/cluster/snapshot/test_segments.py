@@ -17,10 +17,10 @@ from distlog.storage.listing import (
     list_log,
     verified_prefix,
 )
-from distlog.storage.log import Log
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment_files import STORE, SUFFIXES, TABLE, SegmentLimits, segment_path
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.synced_logs import synced_log
 from tests.unit.cluster.snapshot.filled_logs import LIMITS, filled
 
 OWN = "topics/00000000000000000001"
@@ -104,7 +104,7 @@ def test_other_records_of_the_same_sizes_are_not_kept() -> None:
     """After `recover`, a node that rejoins may have such records."""
     disk = SimulatedDisk()
     for path, value in ((OWN, b"lost"), (OTHER, b"kept")):
-        log = Log.create(disk, path, LIMITS)
+        log = synced_log(disk, path, LIMITS)
         log.append(Block.from_records([value]), timestamp_ms=1, raft_index=2, term=1)
         mark = log.mark()
         log.close()
@@ -209,7 +209,7 @@ def test_staging_reuses_local_prefix() -> None:
 
 def test_part_whose_sync_failed_is_written_again(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk()
-    log = Log.create(disk, OTHER, SegmentLimits())
+    log = synced_log(disk, OTHER, SegmentLimits())
     log.append(Block.from_records([b"x" * 20_000]), timestamp_ms=1, raft_index=1, term=1)
     log.begin_sync()()
     (listing,) = listed(disk, OTHER, log.mark())
