@@ -499,6 +499,7 @@ class PeerNetwork:
                 logging.ERROR, "this node was refused by a peer", stream, event.problem
             )
             self._drop(stream)
+            self._withdraw_if_copy(event)
         elif isinstance(event, Violated):
             self.counters["protocol_violations"] += 1
             self._log_throttled(
@@ -597,6 +598,18 @@ class PeerNetwork:
         copies = self._peers[stream.node_id].copies
         if alive.copy is not None and alive.copy not in copies:
             copies.append(alive.copy)
+
+    def _withdraw_if_copy(self, refusal: Refused) -> None:
+        """Stop dialling and listening if a peer has proved that this process is a copy.
+
+        A restarted peer forgets its proof.  It could then admit the copy, and refuse the original.
+        A process that has had a connection goes on, because other peers may depend on it.
+        """
+        # Refusals have only a text, so that all versions understand them.
+        is_copy = refusal.problem == copied_problem(self._identity(), came_first=False)
+        if is_copy and not self.counters["connections_opened"]:
+            logger.error("this node no longer connects to peers problem=%s", refusal.problem)
+            self.abandon()
 
     def _send_alive(self, stream: Stream, alive: Alive) -> None:
         """Send, unless the queue is full.  The rival's next greeting repeats the question."""

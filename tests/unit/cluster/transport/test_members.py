@@ -102,6 +102,29 @@ async def test_copy_of_connected_member_stays_refused(
     assert told == {"WARNING", "ERROR"}, "both ends say why"
 
 
+@pytest.mark.parametrize("dials", [True, False])
+def test_copy_stays_out_after_peer_restarts(*, dials: bool) -> None:
+    """The restarted peer has forgotten the copy, and meets it before the original."""
+
+    async def main(world: World) -> None:
+        member = await world.started("n1")
+        await world.started("n2")
+        await world.connected("n1", "n2")
+        copy = await second_process(world)
+        await world.loop.pass_time(5)
+        await member.peers.stop()
+        world.network.pause("n2")
+        restarted = await world.started("n1")
+        if dials:
+            restarted.peers.locate("n2", ("n2b", PORT))
+        await world.loop.pass_time(5)
+        world.network.resume("n2")
+        await world.connected("n1", "n2")
+        assert not copy.owner.changes
+
+    simulate(main)
+
+
 @pytest.mark.seeds(20)
 def test_successor_of_vanished_machine_is_admitted(seed: int) -> None:
     """The last frame of the old process arrives after the greeting of the new one."""
