@@ -402,6 +402,7 @@ async def _import(
             else:
                 if placed.version not in here.deleted_versions:
                     copied.append(placed)
+        await _keep_latest(client, copied, ids, result)
         await _copy_marks(client, copied, levels, result)
     finally:
         for subject, mode in modes.items():
@@ -455,6 +456,35 @@ async def _register(client: Client, version: SourceVersion) -> None:
         version=version.version,
         guid=version.guid or "",
     )
+
+
+async def _keep_latest(
+    client: Client,
+    copied: list[SourceVersion],
+    ids_before: Mapping[str, Mapping[int, int]],
+    result: ImportResult,
+) -> None:
+    """Repeat the source's latest version of each subject in which an older one has overtaken it.
+
+    A failback returns a lost version, which comes before those that were registered here.
+    """
+    latest = {each.subject: each for each in copied if not each.deleted}
+    overtaken = {
+        each.subject
+        for each in copied
+        if not each.deleted
+        and each.version > latest[each.subject].version
+        and each.version not in ids_before.get(each.subject, ())
+    }
+    for subject in sorted(overtaken):
+        highest = max(_ids_of(await client.describe_schemas(subject)))
+        repeated = msgspec.structs.replace(latest[subject], version=highest + 1)
+        try:
+            await _register(client, repeated)
+        except (SchemaInvalid, SchemaChangeRefused, SchemaNotFound) as error:
+            result.problems.append(_problem_text(repeated, str(error)))
+        else:
+            result.notes.append(_problem_text(repeated, "it repeats the source's latest version"))
 
 
 async def _copy_marks(

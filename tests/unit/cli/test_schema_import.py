@@ -175,6 +175,26 @@ def test_lost_version_does_not_replace_a_later_own_one():
     with_registry(story)
 
 
+def test_lost_version_does_not_replace_the_latest_of_the_source():
+    """After a failback, the source has a lost version before the one that was registered here."""
+
+    async def story(client, source):
+        first, own = SourceVersion("s", 1, 1, '"int"'), SourceVersion("s", 2, 9, '"long"')
+        source.held = [first, own]
+        await mirror_schemas(client, source)
+        lost = SourceVersion("s", 2, 2, '"double"')
+        source.held = [first, lost, SourceVersion("s", 3, own.id, own.schema)]
+        for _ in range(2):
+            result = await mirror_schemas(client, source)
+            assert (result.problems, result.warnings) == ([], [])
+            assert (await client.describe_schemas("s")).versions == {1: 1, 2: 9, 3: 2, 4: 9}
+        source.held.append(SourceVersion("s", 4, 10, '"float"'))
+        assert (await mirror_schemas(client, source)).problems == []
+        assert (await client.get_schema("s")).schema_id == 10
+
+    with_registry(story)
+
+
 def test_id_with_another_meaning_is_reported():
     async def story(client, source):
         await client.register_schema("same", json.dumps(record("R")))
