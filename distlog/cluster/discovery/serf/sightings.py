@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import combinations
 
 from distlog.cluster.discovery.serf.client import AgentAddress
 from distlog.cluster.discovery.serf.tags import NodeState, TaggedNode, gossip_name, node_of
@@ -143,7 +144,9 @@ def _rank(sighting: Sighting, cluster_id: str) -> tuple[bool, bool, int, str]:
 
 def _conflict(node_id: str, up: Sequence[NodeDescription]) -> str:
     """Describe the conflict if nodes with different data directories run under one id, or ""."""
-    for other in up[1:]:
-        if other.directory_id != up[0].directory_id:
-            return two_nodes(node_id, up[0], other)
+    for one, other in combinations(up, 2):
+        # A new node sees all clusters of the pool, and their members may have the same ids.
+        cluster_ids = {one.cluster_id, other.cluster_id} - {""}
+        if one.directory_id != other.directory_id and len(cluster_ids) <= 1:
+            return two_nodes(node_id, one, other)
     return ""

@@ -161,3 +161,11 @@ def test_new_node_does_not_hide_a_live_member() -> None:
     own = replace(OWN, description=replace(OWN.description, cluster_id="a"))
     members = [member("n2", 1, cluster_id="a"), member("n2", 2, place="far", cluster_id="")]
     assert sightings_of(members, own).nodes["n2"].run == 1
+
+
+def test_members_of_two_clusters_may_share_an_id() -> None:
+    new = replace(OWN, description=replace(OWN.description, cluster_id=""))
+    first = member("n2", 1, cluster_id="a")
+    for cluster_id, conflicts in (("b", []), ("a", ["n2"]), ("", ["n2"])):
+        other = member("n2", 2, place="far", cluster_id=cluster_id)
+        assert list(sightings_of([first, other], new).conflicts) == conflicts
