@@ -33,7 +33,9 @@ from distlog.state.shards.placement_text import parse_placement
 
 QUEUES_REPEAT = (
     "queues begin anew here, and will repeat the finished jobs that their topics still hold: "
-    "trim these jobs at the source, as with --trim-finished, or leave the topics out with --topics"
+    "trim these jobs at the source, as with --trim-finished, or leave the topics out with "
+    "--topics. Kafka's share groups instead skip their waiting jobs, unless you give them "
+    "share.auto.offset.reset=earliest here"
 )
 
 

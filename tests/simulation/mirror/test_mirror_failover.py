@@ -199,6 +199,7 @@ async def test_worker_starts_after_a_failover(sites):
     sites.source.create("t.dead", configs=marks)
     assert await preview(sites.mirror(groups="")) == []
     assert sites.count("will repeat the finished jobs") == 1
+    assert sites.count("share.auto.offset.reset=earliest") == 1
     await sites.run()
     await sites.fail_over()
     async with sites.client.queue("t", group="workers") as jobs:
