@@ -46,6 +46,7 @@ class PartitionCount(int):
 FRAMES_FIELD = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
 # A run is decoded in parts of about this many bytes, because compressed batches may grow manyfold.
 UNPACKED_PART_SIZE = 1 << 20
+NO_RECORDS: Iterator[Record] = iter(())
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -154,7 +154,7 @@ class LoopThread:
             # stopped, no other loop can start.
             if green_threads():
                 self._thread.join(CLOSE_TIMEOUT_S)
-        if call.outcome.done() and (error := call.outcome.exception()) is not None:
+        if call.is_done and (error := call.outcome.exception()) is not None:
             raise copy_of(error)
 
     def begin_end(self, last: Callable[[], Work[None]]) -> _Call[None] | None:
@@ -253,6 +253,9 @@ class _Call(Generic[Result]):
         # the program's signal handlers may do.
         self._running = threading.Lock()
         self._running.acquire()
+        # Whether the outcome is set.  A signal handler that raises inside `outcome.done` can leave
+        # the future locked, and the loop would wait for that lock for ever.
+        self.is_done = False
         # Whether the loop may have got the call.  From then on, only the loop touches the work.
         self.is_accepted = False
         self.task: asyncio.Task[Result]
@@ -270,7 +273,7 @@ class _Call(Generic[Result]):
 
     def wait(self, timeout_s: float = math.inf) -> None:
         """Block until the coroutine has ended, or the time is up."""
-        while not self.outcome.done() and timeout_s > 0:
+        while not self.is_done and timeout_s > 0:
             self.wait_briefly()
             timeout_s -= SIGNAL_INTERVAL_S
 
@@ -280,10 +283,11 @@ class _Call(Generic[Result]):
     def cancel(self) -> None:
         if self in self._calls:
             self.task.cancel()
-        elif not self.outcome.done():
+        elif not self.is_done:
             # The call has never begun.
             self._work.close()
             self.outcome.set_exception(OutcomeUnknown("the call was interrupted"))
+            self.is_done = True
             self._running.release()
 
     def _ended(self, task: asyncio.Task[Result]) -> None:
@@ -294,6 +298,7 @@ class _Call(Generic[Result]):
             self.outcome.set_exception(error)
         else:
             self.outcome.set_result(task.result())
+        self.is_done = True
         self._running.release()
 
 

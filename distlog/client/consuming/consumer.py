@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -33,7 +33,7 @@ from distlog.client.arguments import (
     partition_to_read,
     whole_number,
 )
-from distlog.client.batches import Batch, PartitionCount, Received, Run
+from distlog.client.batches import NO_RECORDS, Batch, PartitionCount, Received, Run
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import AsyncLoop
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
@@ -133,7 +133,7 @@ class Consumer:
         self._finalizer: finalize[..., Consumer] | None = None
         # The current batch, its remaining records, and the last returned record.
         self._batch: Received | None = None
-        self._records: Iterator[Record] = iter(())
+        self._records = NO_RECORDS
         self._last: Record | None = None
         # Batches that have arrived, and of which no record was returned yet.  Some are only gaps.
         self._arrived: deque[Received] = deque()
@@ -190,7 +190,11 @@ class Consumer:
                 before `end`.
         """
         # These lines run for every record, so they call no Python function.
-        record = None if self._is_stopped else next(self._records, None)
+        try:
+            record = None if self._is_stopped else next(self._records, None)
+        except BaseException:
+            self._put_back()
+            raise
         if record is None:
             try:
                 record = await self._first_of_next()
@@ -299,15 +303,20 @@ class Consumer:
         """Return the next record if it has arrived.  Otherwise return None: call `wait`."""
         if self._is_stopped:
             return None
-        while (record := next(self._records, None)) is None:
-            if not self._open_batch():
-                return None
+        try:
+            while (record := next(self._records, None)) is None:
+                if not self._open_batch():
+                    return None
+        except BaseException:
+            self._put_back()
+            raise
         self._last = record
         return record
 
     def take_records(self, count_max: int) -> list[Record]:
         """Return the records that have arrived, up to a limit."""
         records: list[Record] = []
+        before = self._batch, self._last, self._arrived.copy()
         try:
             while len(records) < count_max and not self._is_stopped:
                 if part := list(islice(self._records, count_max - len(records))):
@@ -319,7 +328,30 @@ class Consumer:
             # The position has passed these records.  The next call raises the error.
             if not records:
                 raise
+        except BaseException:
+            if not self.is_closed:
+                self._batch, self._last, self._arrived = before
+                for batch in reversed(self._arrived):
+                    self._positions[batch.partition] = batch.wanted.start
+                self._put_back()
+            raise
         return records
+
+    def _put_back(self) -> None:
+        """Make the current batch an arrived one, from behind the last returned record on.
+
+        A signal handler may raise while a record is decoded, and `_records` has then passed it.
+        """
+        batch = self._batch
+        if batch is None:
+            self._advance(None)
+            return
+        start = batch.wanted.start if self._last is None else self._last.offset + 1
+        rest = replace(batch, wanted=range(start, batch.wanted.stop))
+        self._advance(None)
+        self._positions[batch.partition] = start
+        if rest.wanted:
+            self._arrived.appendleft(rest)
 
     def _open_batch(self) -> bool:
         """Go from the finished batch to the next one; return False if that has not arrived."""
@@ -344,11 +376,7 @@ class Consumer:
     def take_batch(self) -> Batch | None:
         """Return the next batch, or the rest of the current one.  If it is None, call `wait`."""
         if self._batch is not None:
-            wanted = self._batch.wanted
-            start = wanted.start if self._last is None else self._last.offset + 1
-            rest = replace(self._batch, wanted=range(start, wanted.stop))
-            self._advance(None)
-            self._arrived.appendleft(rest)
+            self._put_back()
         while self._arrived and not self._is_stopped:
             batch = self._arrived[0]
             if isinstance(batch, Run):
@@ -357,8 +385,16 @@ class Consumer:
                     del self._arrived[0]
                     self._arrived.extendleft(stored)
                 continue
-            self._advance(self._arrived.popleft())
-            if not batch.is_gap:
+            try:
+                is_gap = batch.is_gap
+            except AnswerInvalid:
+                self._advance(self._arrived.popleft())
+                raise
+            # A signal handler runs only at calls and loops, so none can lose the batch from here.
+            self._advance(batch)
+            if not self.is_closed:
+                del self._arrived[0]
+            if not is_gap:
                 return batch
         return None
 
@@ -570,7 +606,7 @@ class Consumer:
         elif self._last is not None:
             self._positions = self.positions
         self._batch = None
-        self._records = iter(())
+        self._records = NO_RECORDS
         self._last = None
 
     def forked(self) -> None:

@@ -37,7 +37,7 @@ from functools import partial
 from itertools import islice, pairwise
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.batches import Batch, PartitionCount, Received, Run
+from distlog.client.batches import NO_RECORDS, Batch, PartitionCount, Received, Run
 from distlog.client.callback_thread import is_main_thread
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
@@ -77,7 +77,6 @@ RETRY_INTERVAL_S = 1.0
 INTERRUPTED_S = 1.0
 # How long a partition that must move waits for the results of its processed records.
 RELEASE_FLUSH_S = 1.0
-NO_RECORDS: Iterator[Record] = iter(())
 # Runs `on_assigned` or `on_revoked` with these partitions, and waits until it returns.
 RunCallback = Callable[[OnChange, frozenset[TopicPartition]], Awaitable[None]]
 

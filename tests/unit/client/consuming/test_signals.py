@@ -1,0 +1,88 @@
+"""A signal handler may raise wherever Python runs it: the next call goes on at the same record."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from concurrent.futures import Future
+from itertools import count
+
+import pytest
+
+import distlog
+from distlog import NewRecord
+from distlog.client.loop_thread import LoopThread
+
+# A run of four batches, and a batch that is too large for a run.
+BATCHES = [[b"a"], [b"b", b"c"], [b"d"], [b"e"], [b"f", bytes(70_000), b"g"]]
+END = sum(map(len, BATCHES))
+WAYS = {
+    "next": lambda consumer: [consumer.take_record().offset],
+    "take": lambda consumer: [record.offset for record in consumer.take_records(3)],
+    "batches": lambda consumer: consumer.take_batch().wanted,
+}
+
+
+@pytest.fixture(scope="module")
+def log(tmp_path_factory):
+    with distlog.open(tmp_path_factory.mktemp("signals"), durability="os") as client:
+        with client.producer() as producer:
+            for values in BATCHES:
+                producer.produce_batch([NewRecord(value, b"key") for value in values]).result()
+        yield client
+
+
+class Signal:
+    """Raises once, at the nth place where Python checks for signals: around a call."""
+
+    def __init__(self, number):
+        self.left_count = number
+
+    def call(self, function, *arguments):
+        sys.setprofile(self._check)
+        try:
+            return function(*arguments)
+        finally:
+            sys.setprofile(None)
+
+    def _check(self, frame, event, _argument):
+        if event in ("call", "c_return") and frame.f_code.co_filename != __file__:
+            self.left_count -= 1
+            if self.left_count == -1:
+                raise TimeoutError
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_no_record_is_lost_or_repeated(log, way):
+    for number in count():
+        signal = Signal(number)
+        with log.consume(end=END) as outer:
+            outer._wait(END)
+            consumer = outer._consumer
+            offsets = [next(outer).offset]
+            while consumer.next_offset < END:
+                try:
+                    offsets += signal.call(WAYS[way], consumer)
+                except TimeoutError:
+                    assert consumer.next_offset == len(offsets), number
+        assert offsets == list(range(END)), number
+        if signal.left_count >= 0:
+            break
+
+
+def test_waiting_caller_takes_no_lock_that_the_loop_needs(monkeypatch):
+    caller = threading.current_thread()
+    is_done = Future.done
+
+    def done(future):
+        assert threading.current_thread() is not caller, "an exception could leave the lock held"
+        return is_done(future)
+
+    async def nothing():
+        pass
+
+    thread = LoopThread()
+    with monkeypatch.context() as patch:
+        patch.setattr(Future, "done", done)
+        thread.run(nothing())
+    thread.end(nothing)
