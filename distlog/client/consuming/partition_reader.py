@@ -137,7 +137,6 @@ class PartitionReader:
             counts_partitions=counts_partitions,
             topic_id=settings.topic_id,
             wants_throttle_notes=True,
-            wants_runs=True,
         )
         self._stream: BatchStream | None = None
         self._grace = BatchGrace(HEARTBEAT_TIMEOUT_S)
@@ -245,6 +244,7 @@ class PartitionReader:
         self._opened_at = asyncio.get_running_loop().time()
         node = await self._routing.verified_node(name, prefer=self._settings.prefer)
         self._request.wants_signs_of_life = not node.is_in_process
+        self._request.wants_runs = self._grace.allows_runs
         return BatchStream(
             node,
             self._request,

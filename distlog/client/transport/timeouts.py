@@ -158,6 +158,10 @@ class BatchGrace:
     Heartbeats wait behind a batch.  If a proxy hides that the line is slow, a slow batch thus looks
     like a frozen node.  So the reader leaves the first time, and then doubles its wait with each
     attempt.  The grace ends when heartbeats are on time again.
+
+    Runs of many partitions can be slow together where single batches arrive in time.  So a stream
+    that times out right after its first heartbeat also ends the use of runs.  A frozen node hardly
+    ever looks like that.
     """
 
     def __init__(self, timeout_s: float) -> None:
@@ -172,28 +176,36 @@ class BatchGrace:
         self._progress_at = 0.0
         # Infinite before the stream's first heartbeat.
         self._heartbeat_at = math.inf
+        self._heartbeat_count = 0
+        # Whether the next stream may ask for runs.
+        self.allows_runs = True
 
     def begin_stream(self) -> None:
         self.has_grown = False
         self._has_batch = False
         self._progress_at = _now()
         self._heartbeat_at = math.inf
+        self._heartbeat_count = 0
 
     def note_batch(self) -> None:
         self._has_batch = True
         self._progress_at = _now()
 
     def note_heartbeat(self) -> None:
-        if self._heartbeat_at == math.inf:
+        self._heartbeat_count += 1
+        if self._heartbeat_count == 1:
             # The node sends this one at once, so its next one is due counting from the opening.
             self._heartbeat_at = self._progress_at
             return
         # Before the first batch, the node may only be waiting for a quota or an object store.
         if not self._misses_heartbeat and (self._has_batch or not self._has_time):
             self._grace_s = 0.0
+            self.allows_runs = True
         self._heartbeat_at = _now()
 
     def note_timeout(self) -> None:
+        if self._heartbeat_count == 1:
+            self.allows_runs = False
         if self._misses_heartbeat and self._grace_s < LATE_MAX_S and not self.has_grown:
             self._grace_s = min(2 * max(self._grace_s, self._timeout_s), LATE_MAX_S)
             self.has_grown = True

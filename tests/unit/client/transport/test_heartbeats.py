@@ -120,3 +120,25 @@ async def test_reader_gets_a_batch_that_holds_up_the_heartbeats(server, *, monke
     async with client_at(server, []) as client:
         records = client.consume(end=end, record_timeout_s=0.7 * TIMEOUT_S)
         assert (await anext(records)).value == bytes(200)
+
+
+@run_by(serve)
+async def test_reader_does_without_runs_that_are_too_slow(server, *, monkeypatch):
+    def slow_heartbeats(write):
+        async def write_small(message):
+            if len(message) > 300:
+                await asyncio.Event().wait()
+            await write(message)
+
+        return heartbeats.heartbeats(write_small)
+
+    monkeypatch.setattr(consume, "heartbeats", slow_heartbeats)
+    monkeypatch.setattr(heartbeats, "INTERVAL_S", 60)
+    monkeypatch.setattr(Line, "explains_delay", lambda *_: False)
+    for _ in range(3):
+        await server.node.append(bytes(200))
+    failures = []
+    async with client_at(server, failures) as client:
+        records = client.consume(end="latest", record_timeout_s=TIMEOUT_S, outage_timeout_s=5)
+        assert [record.offset async for record in records] == [0, 1, 2]
+    assert failures

@@ -74,3 +74,13 @@ async def test_timely_heartbeats_end_the_grace(*, grace, before):
         await silence_s(grace, FREEZE)
     assert await silence_s(grace, *before, FREEZE) == 8
     assert await silence_s(grace, FREEZE) == 16
+
+
+@run_by(on_virtual_time)
+async def test_only_a_stream_that_is_slow_at_once_ends_runs(*, grace):
+    await silence_s(grace, HEARTBEAT, FREEZE)
+    assert grace.allows_runs
+    await silence_s(grace, FREEZE)
+    assert not grace.allows_runs
+    await silence_s(grace, batch(1), (3, BatchGrace.note_heartbeat))
+    assert grace.allows_runs
