@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Generator
 from concurrent.futures._base import FINISHED, PENDING, RUNNING
 from functools import partial
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from distlog.client.callback_thread import CallbackFuture
@@ -120,6 +121,17 @@ class SyncRecordFuture(CallbackFuture[Result]):
             self._receipts.note(current_caller())
 
 
+class _SignalSafeCondition(threading.Condition):
+    """A condition whose `with` runs no Python code.
+
+    A signal handler that raises in the methods of the standard class leaves the lock held.  The
+    event loop would then wait for it for ever.
+    """
+
+    __enter__ = property(attrgetter("_lock.__enter__"))
+    __exit__ = property(attrgetter("_lock.__exit__"))
+
+
 class LightFuture(SyncRecordFuture[Result]):
     """A future that gets its condition and its lists only when the program first uses it.
 
@@ -139,7 +151,7 @@ class LightFuture(SyncRecordFuture[Result]):
     @property
     def _condition(self) -> threading.Condition:  # type: ignore[override]
         if self._own_condition is None:
-            condition = threading.Condition()
+            condition = _SignalSafeCondition()
             with self._guard:
                 if self._own_condition is None:
                     self._waiters = []

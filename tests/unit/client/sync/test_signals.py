@@ -1,10 +1,11 @@
-"""A signal handler may raise wherever Python runs it: the next call goes on at the same record."""
+"""A signal handler may raise wherever Python runs it: no record is lost, and no lock stays held."""
 
 from __future__ import annotations
 
 import sys
 import threading
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 import distlog
 from distlog import NewRecord
 from distlog.client.loop_thread import LoopThread
+from distlog.client.producing.futures import LightFuture
 
 # A run of four batches, and a batch that is too large for a run.
 BATCHES = [[b"a"], [b"b", b"c"], [b"d"], [b"e"], [b"f", bytes(70_000), b"g"]]
@@ -86,3 +88,15 @@ def test_waiting_caller_takes_no_lock_that_the_loop_needs(monkeypatch):
         patch.setattr(Future, "done", done)
         thread.run(nothing())
     thread.end(nothing)
+
+
+def test_record_future_stays_unlocked():
+    with ThreadPoolExecutor(1) as other_thread:
+        for number in count():
+            signal = Signal(number)
+            future = LightFuture(threading.RLock())
+            with suppress(TimeoutError):
+                signal.call(future.done)
+            assert other_thread.submit(future._condition.acquire, blocking=False).result(), number
+            if signal.left_count >= 0:
+                break
