@@ -499,7 +499,7 @@ class PeerNetwork:
                 logging.ERROR, "this node was refused by a peer", stream, event.problem
             )
             self._drop(stream)
-            self._withdraw_if_copy(event)
+            self._withdraw_if_copy(stream, event)
         elif isinstance(event, Violated):
             self.counters["protocol_violations"] += 1
             self._log_throttled(
@@ -599,16 +599,22 @@ class PeerNetwork:
         if alive.copy is not None and alive.copy not in copies:
             copies.append(alive.copy)
 
-    def _withdraw_if_copy(self, refusal: Refused) -> None:
-        """Stop dialling and listening if a peer has proved that this process is a copy.
+    def _withdraw_if_copy(self, stream: Stream, refusal: Refused) -> None:
+        """Leave all peers for good if one of them has proved that this process is a copy.
 
-        A restarted peer forgets its proof.  It could then admit the copy, and refuse the original.
-        A process that has had a connection goes on, because other peers may depend on it.
+        A restarted peer forgets its proof, so it could admit the copy and refuse the original.  And
+        two copies that find each other can be a majority.
         """
+        peer = self._peer_of(stream)
+        if peer is None or peer.incarnation is not None:
+            # A peer that had admitted this process has restarted, and has met the copy first.
+            return
         # Refusals have only a text, so that all versions understand them.
-        is_copy = refusal.problem == copied_problem(self._identity(), came_first=False)
-        if is_copy and not self.counters["connections_opened"]:
+        if refusal.problem == copied_problem(self._identity(), came_first=False):
             logger.error("this node no longer connects to peers problem=%s", refusal.problem)
+            for other in list(self._streams):
+                other.settled = True
+                self._drop(other)
             self.abandon()
 
     def _send_alive(self, stream: Stream, alive: Alive) -> None:

@@ -125,6 +125,28 @@ def test_copy_stays_out_after_peer_restarts(*, dials: bool) -> None:
     simulate(main)
 
 
+@run_by(simulate)
+async def test_only_the_copy_withdraws_if_peers_disagree(world: World) -> None:
+    """A restarted peer admits the copy, and refuses the original."""
+    member = await world.started("n1")
+    original = await world.started("n2")
+    await world.started("n3")
+    await world.connected("n1", "n2")
+    await world.connected("n2", "n3")
+    await member.peers.stop()
+    world.network.pause("n2")
+    world.network.pause("n3")
+    await world.started("n1")
+    copy = await second_process(world)
+    await world.loop.until(lambda: "n1" in copy.owner.connected)
+    world.network.resume("n2")
+    await world.loop.pass_time(3)
+    world.network.resume("n3")
+    await world.loop.pass_time(10)
+    assert "n3" in original.owner.connected
+    assert copy.owner.changes == [("connected", "n1"), ("disconnected", "n1")]
+
+
 @pytest.mark.seeds(20)
 def test_successor_of_vanished_machine_is_admitted(seed: int) -> None:
     """The last frame of the old process arrives after the greeting of the new one."""
