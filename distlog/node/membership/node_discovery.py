@@ -44,6 +44,10 @@ from distlog.node.settings import NodeInterfaces, NodeSettings
 
 logger = logging.getLogger("distlog.membership.node_discovery")
 
+# For this long, a new node asks only the addresses in --join.  Their nodes may be starting too,
+# and discovery shows only another cluster until then.
+JOIN_ONLY_S = 20.0
+
 
 def make_discovery(
     settings: NodeSettings,
@@ -158,6 +162,7 @@ class NodeDiscovery:
         self._announced: NodeDescription | None = None
         # The last logged problem in the search for members.
         self._problem = ""
+        self._join_only_until = interfaces.clock.monotonic() + JOIN_ONLY_S
         self._closing: asyncio.Task[None] | None = None
 
     @property
@@ -297,6 +302,8 @@ class NodeDiscovery:
 
     def client_addresses(self) -> Sequence[tuple[str, int]]:
         """Return the client addresses of members to join: those in --join, then discovered ones."""
+        if self._settings.join and self._interfaces.clock.monotonic() < self._join_only_until:
+            return list(dict.fromkeys(self._settings.join))
         own_id = self._settings.node_id
         members = [
             each.description

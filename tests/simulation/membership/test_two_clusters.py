@@ -48,3 +48,28 @@ def test_only_join_decides(
         assert len(second.replica.configuration.members) == 1
 
     unstarted(story, 1, FIVE[:3])
+
+
+@pytest.mark.parametrize("is_started", [True, False])
+def test_node_in_join_may_start_late(*, is_started: bool) -> None:
+    """If it never starts, the new node takes the only cluster that it sees."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.watch = Watch(cluster.counts, [])
+        cluster.expect = 0
+        use_serf(cluster, "own", ["n1"])
+        other, late, new = cluster.machines.values()
+        other.way = "bootstrap"
+        await start(cluster, other)
+        cluster.join_names = ["n2"]
+        new.way = "join"
+        await start(cluster, new)
+        await asyncio.sleep(10)
+        if is_started:
+            late.way = "bootstrap"
+            await start(cluster, late)
+        await asyncio.sleep(30)
+        joined = late if is_started else other
+        assert new.replica.configuration.cluster_id == joined.replica.configuration.cluster_id
+
+    unstarted(story, 1, FIVE[:3])

@@ -13,10 +13,11 @@ import pytest
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import DiscoveredNode, Liveness, NodeDescription
 from distlog.node.membership.discovered import DiscoveredNodes
-from distlog.node.membership.node_discovery import NodeDiscovery
+from distlog.node.membership.node_discovery import JOIN_ONLY_S, NodeDiscovery
 from distlog.node.settings import DiscoverySettings, NodeSettings
 from distlog.state.configuration import NOWHERE, Addresses, Configuration
 from tests.support.discovery_worlds import description_of
+from tests.support.voters import ManualClock
 
 CONFIGURATION = Configuration.form({"n1": "directory-n1", "n2": "directory-n2"})
 CLUSTER_ID = CONFIGURATION.cluster_id
@@ -62,10 +63,12 @@ def discovered_of(*, is_formed: bool) -> tuple[DiscoveredNodes, Shown]:
     return discovered, shown
 
 
-def discovery_of(*join: tuple[str, int]) -> tuple[NodeDiscovery, Shown]:
+def discovery_of(
+    *join: tuple[str, int], clock: ManualClock | None = None
+) -> tuple[NodeDiscovery, Shown]:
     """Return the discovery of n1 before it has a cluster, with an empty view."""
     known_peers: Any = SimpleNamespace()
-    ports: Any = SimpleNamespace()
+    ports: Any = SimpleNamespace(clock=clock or ManualClock())
     discovered, shown = discovered_of(is_formed=False)
     return NodeDiscovery(settings_of(*join), ports, known_peers, discovered, lambda: None), shown
 
@@ -84,9 +87,12 @@ def test_joins_via_alive_members_with_address() -> None:
 
 
 def test_join_addresses_come_first_and_once() -> None:
-    discovery, shown = discovery_of(("h", 8400), ("n2", 8400))
+    clock = ManualClock()
+    discovery, shown = discovery_of(("h", 8400), ("n2", 8400), clock=clock)
     shown.show(node("n2"))
     shown.show(node("n3"))
+    assert discovery.client_addresses() == [("h", 8400), ("n2", 8400)]
+    clock.now += JOIN_ONLY_S
     assert discovery.client_addresses() == [("h", 8400), ("n2", 8400), ("n3", 8400)]
 
 
