@@ -348,6 +348,13 @@ class Window:
         self._open: dict[int, OpenBlock] = {}
         # The partitions whose open block is mixed.
         self._mixed: set[int] = set()
+        # Whether any record so far could stop the producer by its refusal.  That stop fails the
+        # open blocks, so no block may leave earlier records of other partitions behind.
+        self._has_refusable = False
+        # Whether a large record has left other blocks open.
+        self._owes_cut = False
+        # The serial of the last record with a time.  No value is mixed into an older block.
+        self._timed_serial = 0
         # The next sequence, by partition.
         self._sequences: Counter[int] = Counter()
         # The partitions to which a block was sent in this epoch.
@@ -418,13 +425,20 @@ class Window:
         """
         size = len(record) + PREFIX_SIZE
         is_new = False
+        has_time = form != PLAIN and _has_time(record, form)
+        if has_time:
+            self._timed_serial = serial
+        if not self._has_refusable and (has_time or not fails_alone):
+            is_new = self._note_refusable()
         # Earlier records go first if this record's refusal could take them along.
         if size > ALONE_SIZE_MIN:
-            if not fails_alone or _has_time(record, form):
+            if self._has_refusable:
                 self.cut()
-            elif partition in self._open:
-                self._cut(partition)
-        elif self._mixed and _has_time(record, form):
+            else:
+                self._owes_cut = True
+                if partition in self._open:
+                    self._cut(partition)
+        elif has_time and self._mixed:
             self._cut_mixed()
             is_new = True
         block = self._open.get(partition)
@@ -454,6 +468,13 @@ class Window:
             return True
         return is_new
 
+    def _note_refusable(self) -> bool:
+        """Prepare for a record that can stop the producer; return whether that cut a block."""
+        owes_cut = self._owes_cut
+        self._owes_cut = False
+        self._has_refusable = True
+        return owes_cut and self.cut()
+
     def add_converted(
         self,
         value: bytes,
@@ -463,6 +484,9 @@ class Window:
         caller: Caller | None,
     ) -> bool:
         """Like `add`, for a plain value whose partition has an open STRUCTURED block."""
+        if not self._has_refusable and self._note_refusable():
+            self.add(value, PLAIN, waiter, partition, serial, caller)
+            return True
         block = self._open[partition]
         room = min(ALONE_SIZE_MIN, self.adaptive_limit.batch_size - block.size) - PREFIX_SIZE
         record = structured(value, None, ()) if len(value) < room else None
@@ -470,6 +494,7 @@ class Window:
             return self.add(value, PLAIN, waiter, partition, serial, caller)
         # A compacted topic refuses the value's block, and must still get the records before it.
         is_new = not block.converted and all(data.startswith(KEY_TAG) for data in block.records)
+        is_new = is_new or block.first_serial < self._timed_serial
         if is_new:
             block = self._begin_block(partition, STRUCTURED, serial)
         block.converted.append(len(block.records))
@@ -524,6 +549,7 @@ class Window:
         caller: Caller | None = None,
     ) -> None:
         """Add records as one block, regardless of the limits for blocks."""
+        self._note_refusable()
         self._cut_mixed()
         block = self._begin_block(partition, form, serial)
         block.extend(records, serial, caller)
@@ -586,7 +612,10 @@ class Window:
             partition, oldest = next(iter(self._open.items()))
             if oldest.number >= number:
                 return
-            self._cut(partition)
+            if self._has_refusable:
+                self.cut()
+            else:
+                self._cut(partition)
 
     def _cut(self, partition: int) -> None:
         opened = self._open.pop(partition)

@@ -127,9 +127,9 @@ async def test_large_record_cuts_other_partitions_if_risky(cluster, *, options, 
     async with client_of(cluster) as client:
         await client.create_topic("t", partition_count=2)
         async with client.producer("t") as producer:
-            producer.produce_nowait(b"a", partition=0)
+            producer.produce_nowait(b"a", key=b"k", partition=0)
             producer.produce_nowait(bytes(ALONE_SIZE_MIN), partition=1, **options)
-            producer.produce_nowait(b"b", partition=0)
+            producer.produce_nowait(b"b", key=b"k", partition=0)
         assert await batch_sizes(client, partition=0) == sizes
 
 
