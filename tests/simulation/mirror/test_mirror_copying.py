@@ -87,7 +87,12 @@ def test_copy_is_equal_after_faults(seed):
         for name in sites.source.by_name:
             await sites.assert_equal(name)
         for group, positions in sites.source.positions.items():
-            assert await fetch_positions(sites.client, group) == positions
+            # The promotion raises an offset that lies below its partition's start.
+            expected = {}
+            for partition, position in positions.items():
+                log = sites.source.by_name[partition.topic].logs[partition.partition]
+                expected[partition] = position._replace(offset=max(position.offset, log.start))
+            assert await fetch_positions(sites.client, group) == expected
 
     simulated(story, seed, ("n1", "n2", "n3"))
 
