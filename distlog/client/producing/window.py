@@ -604,8 +604,9 @@ class Window:
         return bool(partitions)
 
     def _cut_mixed(self) -> None:
-        for partition in tuple(self._mixed):
-            self._cut(partition)
+        # A mixed block may be refused too, so it must not leave earlier records behind.
+        if self._mixed:
+            self.cut()
 
     def _cut_older_than(self, number: int) -> None:
         while self._open:

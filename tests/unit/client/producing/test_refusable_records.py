@@ -60,3 +60,12 @@ def test_acknowledgement_sends_no_record_without_a_key_alone():
     records.window.take_next()
     records.window.take_answered(0)
     assert records.window.open_count == 0
+
+
+def test_time_sends_no_mixed_block_alone():
+    records = Records()
+    records.add(0)
+    records.add(1)
+    records.window.add_converted(b"v", None, 1, next(records.serials), None)
+    records.add(2, form=TIMED)
+    assert records.window.open_form(0) is None
