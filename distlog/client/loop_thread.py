@@ -24,7 +24,6 @@ from distlog.base.runtime import SystemClock
 from distlog.client.callback_thread import FLUSH_CALLBACK_TIMEOUT_S, CallbackThread
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import green_threads, patcher_of
-from distlog.client.stored_errors import copy_of
 from distlog.errors import InvalidRequest, OutcomeUnknown
 
 Result = TypeVar("Result")
@@ -155,7 +154,7 @@ class LoopThread:
             if green_threads():
                 self._thread.join(CLOSE_TIMEOUT_S)
         if call.is_done and (error := call.outcome.exception()) is not None:
-            raise copy_of(error)
+            raise error
 
     def begin_end(self, last: Callable[[], Work[None]]) -> _Call[None] | None:
         """Start a last coroutine, unless there is one already.  The thread ends after it.

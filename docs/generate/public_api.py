@@ -74,6 +74,7 @@ INTERNAL = {
         "intake",
         "oldest_serial",
         "pipeline",
+        "stored_failure",
         "take",
         "take_batch",
         "warn_of_losses",

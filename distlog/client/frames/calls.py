@@ -21,7 +21,6 @@ from distlog.client.frames.registered import RegisteredValues
 from distlog.client.frames.scan import Scan, Steps
 from distlog.client.frames.writing import Encoding, Roles, Row, runs_of
 from distlog.client.producing.producer import Producer
-from distlog.client.stored_errors import copy_of
 from distlog.client.values import NULL
 from distlog.errors import InvalidRequest
 
@@ -136,7 +135,7 @@ async def write_frame(producer: Producer, frame: Any, roles: Roles, encoding: En
         if producer.failure is None:
             await producer.flush()
         count = producer.complete_count
-        failure = error if producer.failure is None else copy_of(producer.failure)
+        failure = producer.failure or error
         doubtful = producer.in_doubt_count + producer.acknowledged_count - count
         text = f"the first {count:,} rows are in the log"
         if doubtful:

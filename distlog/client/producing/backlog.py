@@ -58,8 +58,8 @@ class Source(Protocol):
         """The serial of the oldest unacknowledged record; infinite if there is none."""
 
     @property
-    def failure(self) -> DistlogError | None:
-        """The error that stopped the producer."""
+    def stored_failure(self) -> DistlogError | None:
+        """The error that stopped the producer.  The program gets only its copy."""
 
     def hurry(self) -> None:
         """End the batching delay."""

@@ -499,8 +499,8 @@ class Pipeline:
         """Fail all unacknowledged records, and refuse new ones."""
         # A thread whose call is turned down must find the losses of this stop.
         with self._backlog.lock:
+            self._tracebacks[copy_of(error)] = error.__traceback__
             self.failure = error
-            self._tracebacks[error] = error.__traceback__
             self._fail_windows(error, failed)
             self._on_stop(error)
         self._release_when_known(error)
@@ -595,7 +595,7 @@ class Pipeline:
 def stopped_by(failure: DistlogError) -> ProducerStopped:
     """Return the error for a record after a producer's failure, which is its `__cause__`."""
     refusal = ProducerStopped(cause=str(failure))
-    refusal.__cause__ = failure
+    refusal.__cause__ = copy_of(failure)
     return refusal
 
 

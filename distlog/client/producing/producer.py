@@ -190,6 +190,11 @@ class Producer:
     @property
     def failure(self) -> DistlogError | None:
         """The error that stopped the producer; None while it runs."""
+        failure = self.pipeline.failure
+        return None if failure is None else copy_of(failure)
+
+    @property
+    def stored_failure(self) -> DistlogError | None:
         return self.pipeline.failure
 
     @property

@@ -90,7 +90,7 @@ class TableView(Mapping[bytes, bytes]):
     def _records(self) -> dict[bytes, Record]:
         failure = self._follower.failure
         if failure is not None:
-            raise copy_of(failure)
+            raise copy_of(failure).with_traceback(None)
         return self._follower.records
 
 

@@ -92,6 +92,26 @@ async def test_error_keeps_no_async_worker(distlog, wait):
                 gc.collect()
 
 
+@pytest.mark.parametrize("fail", [by_flush, by_future, by_loop])
+def test_raised_error_is_the_producers_failure(log, distlog, fail):
+    producer = log.producer("missing")
+    records = log.consume(distlog.topic, group=distlog.topic, end="latest")
+    with pytest.raises(TopicNotFound) as caught:
+        [fail(producer) for record in records if record.offset == 0]
+    assert caught.value is producer.failure
+    with pytest.raises(ProducerStopped) as refused:
+        producer.produce(b"result")
+    assert refused.value.__cause__ is producer.failure
+
+
+@pytest.mark.parametrize("stop_on_failure", [True, False])
+def test_close_raises_the_error_of_the_future(log, stop_on_failure):
+    future = log.producer("missing", stop_on_failure=stop_on_failure).produce(b"result")
+    with pytest.raises(TopicNotFound) as caught:
+        log.close()
+    assert caught.value is future.exception()
+
+
 def test_close_raises_a_stop_that_nothing_has_raised(log):
     assert log.producer("missing").produce(b"result").exception()
     with pytest.raises(TopicNotFound):
