@@ -45,6 +45,7 @@ from distlog.client.producing.futures import AnyFuture
 from distlog.client.producing.losses import Receipts
 from distlog.client.records import (
     KEY_TAG,
+    NULLABLE,
     PLAIN,
     STRUCTURED,
     TIMED,
@@ -346,8 +347,9 @@ class Window:
         self._blocks: deque[PendingBlock] = deque()
         # By partition, the oldest first.
         self._open: dict[int, OpenBlock] = {}
-        # The partitions whose open block is mixed.
+        # The partitions whose open block is mixed, and whether any block so far was.
         self._mixed: set[int] = set()
+        self._has_mixed = False
         # Whether any record so far could stop the producer by its refusal.  That stop fails the
         # open blocks, so no block may leave earlier records of other partitions behind.
         self._has_refusable = False
@@ -428,7 +430,8 @@ class Window:
         has_time = form != PLAIN and _has_time(record, form)
         if has_time:
             self._timed_serial = serial
-        if not self._has_refusable and (has_time or not fails_alone):
+        # A NULLABLE block takes later records of any simpler form, and so shares their refusal.
+        if not self._has_refusable and (has_time or form == NULLABLE or not fails_alone):
             is_new = self._note_refusable()
         # Earlier records go first if this record's refusal could take them along.
         if size > ALONE_SIZE_MIN:
@@ -499,6 +502,7 @@ class Window:
             block = self._begin_block(partition, STRUCTURED, serial)
         block.converted.append(len(block.records))
         self._mixed.add(partition)
+        self._has_mixed = True
         return self.add(record, STRUCTURED, waiter, partition, serial, caller) or is_new
 
     def fill(
@@ -564,8 +568,12 @@ class Window:
         self._cut(partition)
 
     def _begin_block(self, partition: int, form: int, serial: int) -> OpenBlock:
-        if partition in self._open:
-            self._cut(partition)
+        if (last := self._open.get(partition)) is not None:
+            if self._has_mixed and last.first_serial <= self._timed_serial:
+                # That block may have a time, so it must not leave earlier records behind.
+                self.cut()
+            else:
+                self._cut(partition)
         number = self._taken_count() if self.others else self.record_count
         block = OpenBlock(form, number, serial, lingers_since=self.adaptive_limit.now())
         self._open[partition] = block

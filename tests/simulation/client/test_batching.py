@@ -33,6 +33,12 @@ UNUSUAL = [
     {"value": bytes(SIZE_MAX + 1)},
     {"value": bytes(ALONE_SIZE_MIN), "key": b"k"},
 ]
+WITHOUT_KEY = [shape for shape in SHAPES if "key" not in shape]
+OTHER_FORMS = [
+    {"value": None, "key": b"k"},
+    {"value": b"timed", "timestamp_ms": 1},
+    {"value": bytes(ALONE_SIZE_MIN), "key": b"k"},
+]
 
 
 async def batch_sizes(client, **options):
@@ -178,5 +184,42 @@ def test_refusals_fail_no_more_than_in_0_8_0(seed):
                 after = await outcomes_of(new, f"new{number}", *load)
                 for earlier, outcome in zip(before, after, strict=True):
                     assert outcome in (earlier, int), (number, before, after)
+
+    simulated(story, ("a",), seed=seed)
+
+
+def records_around(refused, random):
+    """Return acceptable records of three partitions around one record, and that record's index."""
+    shapes = [*SHAPES * 3, *OTHER_FORMS]
+    # A compacted topic refuses every record without a key.
+    keyed = [{"key": b"k", **shape} for shape in shapes]
+    before = random.choices(shapes if "key" in refused else keyed, k=random.randrange(12))
+    after = random.choices(shapes, k=random.randrange(12))
+    records = [{**each, "partition": random.randrange(3)} for each in (*before, refused, *after)]
+    return records, len(before)
+
+
+async def written_indexes(client, topic, records, policy):
+    await client.create_topic(topic, partition_count=3, cleanup_policy=policy)
+    producer = await client.producer(topic)
+    futures = [producer.produce_nowait(**record) for record in records]
+    outcomes = await asyncio.gather(*futures, return_exceptions=True)
+    await producer.abort()
+    return {index for index, outcome in enumerate(outcomes) if isinstance(outcome, int)}
+
+
+@pytest.mark.seeds(20, sample=2)
+def test_refusal_spares_what_0_8_0_wrote_to_other_partitions(seed):
+    async def story(cluster):
+        random = cluster.random
+        async with released_client(cluster["a"], "0.8.0") as old, client_at(cluster["a"]) as new:
+            for number in range(25):
+                refused = random.choice([BAD_DELAY, BAD_TIME, *WITHOUT_KEY])
+                policy = "delete" if "key" in refused else "compact"
+                records, refused_index = records_around(refused, random)
+                before = await written_indexes(old, f"old{number}", records, policy)
+                after = await written_indexes(new, f"new{number}", records, policy)
+                assert refused_index not in after
+                assert not [index for index in before - after if index < refused_index], number
 
     simulated(story, ("a",), seed=seed)

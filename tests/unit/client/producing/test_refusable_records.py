@@ -3,7 +3,7 @@
 from itertools import count
 
 from distlog.client.producing.window import Window
-from distlog.client.records import STRUCTURED, TIMED, structured
+from distlog.client.records import NULLABLE, STRUCTURED, TIMED, structured
 
 LARGE = bytes(70_000)
 
@@ -22,6 +22,13 @@ def test_large_record_sends_all_behind_a_record_without_a_key():
     records = Records()
     records.add(0)
     records.add(1, key=None)
+    records.add(1, LARGE)
+    assert records.window.open_count == 0
+
+
+def test_large_record_sends_all_behind_a_tombstone():
+    records = Records()
+    records.add(0, form=NULLABLE)
     records.add(1, LARGE)
     assert records.window.open_count == 0
 
