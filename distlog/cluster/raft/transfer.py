@@ -34,8 +34,8 @@ class _HandOver:
     """One hand-over under way."""
 
     target: str
-    # When to give up, on Raft's clock.
-    end: float
+    # On Raft's clock.
+    began_at: float
     # Whether the leader hands over because its own disk is slow.
     is_disk_slow: bool = False
     # Whether the target was told to campaign.
@@ -70,7 +70,7 @@ class LeadershipTransfer:
         current = self.under_way
         if current is None:
             chosen = self._choose_target(target, avoid)
-            current = _HandOver(chosen, self._raft.now + self._timeout_s)
+            current = _HandOver(chosen, self._raft.now)
             self.under_way = current
         elif target not in (None, current.target):
             raise LeadershipNotTransferred(problem=f"it is being handed over to {current.target}")
@@ -109,11 +109,16 @@ class LeadershipTransfer:
             for waiter in current.waiters:
                 if not waiter.done():
                     waiter.set_result(raft.leader_id)
-        elif raft.now >= current.end or not self._may_succeed(current):
+        elif self._is_overdue(current) or not self._may_succeed(current):
             self._give_up(current)
         elif raft.is_leader and not current.is_told and self._is_prepared(current):
             current.is_told = True
             raft.send_timeout_now(current.target)
+
+    def _is_overdue(self, current: _HandOver) -> bool:
+        # A node that has stepped down can resume no proposals, so it waits for a distant winner.
+        timeout_s = self._timeout_s if self._raft.is_leader else TIMEOUT_MAX_S
+        return self._raft.now >= current.began_at + timeout_s
 
     def _is_prepared(self, current: _HandOver) -> bool:
         return self._raft.has_everything(current.target, is_disk_slow=current.is_disk_slow)

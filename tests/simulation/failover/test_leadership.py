@@ -258,6 +258,20 @@ async def test_transfer_to_isolated_node_only_pauses(cluster: SimulatedCluster) 
     assert not load.unknown
 
 
+@pytest.mark.parametrize("is_busy", [False, True])
+@run_by(simulated)
+async def test_transfer_to_a_distant_voter_succeeds(cluster, *, is_busy):
+    leader = await settled_leader(cluster)
+    target = followers(cluster)[0].name
+    for other in cluster.machines.keys() - {target}:
+        cluster.network.set_delay(other, target, 0.3, 0.3)
+        cluster.network.set_delay(target, other, 0.3, 0.3)
+    await asyncio.sleep(3)
+    if is_busy:
+        await log_of(leader).writes.propose_append(DEFAULT, block(b"in flight"))
+    assert await log_of(leader).admin.transfer_leadership(target) == target
+
+
 @run_by(simulated)
 async def test_waiting_appends_fail_naming_new_leader(cluster: SimulatedCluster) -> None:
     leader = await settled_leader(cluster)
