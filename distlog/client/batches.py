@@ -275,6 +275,13 @@ class Run:
         """The last stored batch with requested offsets."""
         return self._stored(self.rows[self._row_number(self.wanted.stop - 1)], self.wanted.start)
 
+    def divide(self, count: int) -> tuple[Run, Run]:
+        """Return the stored batches with the first `count` requested offsets, and the others."""
+        wanted = self.wanted
+        stop = self.from_offset(wanted[:count][-1]).wanted.stop
+        first = replace(self, wanted=range(wanted.start, stop))
+        return first, replace(self, wanted=range(stop, wanted.stop))
+
     def split(self) -> Iterator[Batch]:
         """Return the requested batches, as if each had come in a response of its own."""
         start = self.wanted.start

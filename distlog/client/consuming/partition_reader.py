@@ -71,6 +71,11 @@ LOOKUP_TIMEOUT_S = 10.0
 # Bytes to read ahead.
 PREFETCH_SIZE = 4 << 20
 
+# A consumer aims to give all its partitions a turn within this time.
+ROUND_S = 0.25
+# A turn is at most so many times as long as the partition's last one.
+TURN_GROWTH_MAX = 4
+
 
 @dataclass(frozen=True, slots=True)
 class ReadSettings:
@@ -154,6 +159,9 @@ class PartitionReader:
         self._throttle = Throttle(WARN_INTERVAL_S)
         # When a node last said that a quota holds records back, on the loop's clock.
         self.held_back_at = float("-inf")
+        # The number of offsets that `next` has returned last, and when, on the loop's clock.
+        self._returned_count = 0
+        self._returned_at = 0.0
 
     async def next(self) -> Received | PartitionCount | None:
         """Wait for the next batch, or for a new number of partitions, and return it.
@@ -167,7 +175,17 @@ class PartitionReader:
         finally:
             self._watch.end()
 
+    def _turn_length(self) -> int:
+        """Return how many offsets of a run the program will probably process within ROUND_S.
+
+        Otherwise a slow program would spend minutes on one run, while the other partitions wait.
+        """
+        spent_s = asyncio.get_running_loop().time() - self._returned_at
+        factor = ROUND_S / max(spent_s, ROUND_S / TURN_GROWTH_MAX)
+        return max(1, math.ceil(self._returned_count * factor))
+
     async def _next(self) -> Received | PartitionCount | None:
+        turn_length = self._turn_length()
         while not self.is_at_end:
             try:
                 if self._stream is None:
@@ -176,7 +194,7 @@ class PartitionReader:
                         return count
                     self._stream = await self._open()
                     self._stream.expect(self._due_offset)
-                found = await self._stream.next()
+                found = await self._stream.next(turn_length)
             except DistlogError as error:
                 if not self._follow_trim(error):
                     await self._move(error)
@@ -186,6 +204,8 @@ class PartitionReader:
             if isinstance(found, Received):
                 self.next_offset = found.wanted.stop
                 self._follows_trim = False
+                self._returned_count = len(found.wanted)
+                self._returned_at = asyncio.get_running_loop().time()
             return found
         self.close()
         return None

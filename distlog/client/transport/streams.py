@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from distlog.api.bundles import BUNDLE_SIZE_MAX, Bundle
 from distlog.api.log.v1 import log_pb2
-from distlog.client.batches import PartitionCount, Received, batch_of
+from distlog.client.batches import PartitionCount, Received, Run, batch_of
 from distlog.client.stored_errors import copy_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
@@ -343,10 +343,13 @@ class BatchStream:
             node.readers[self._call] = lambda: self._cut("it hangs, or is cut off from its cluster")
             self._task.add_done_callback(lambda _: node.readers.pop(self._call))
 
-    async def next(self) -> Received | PartitionCount:
+    async def next(self, offset_count_max: int) -> Received | PartitionCount:
         """Wait for the next batch, or for a new number of partitions, and return it.
 
         Raises the reason if the stream has ended.
+
+        Args:
+            offset_count_max: A run ends with the stored batch that reaches this many offsets.
         """
         while not self._batches:
             if self._failure is not None:
@@ -359,7 +362,13 @@ class BatchStream:
                 await self._ready.wait()
             finally:
                 self._is_waiting = False
-        found, size = self._batches.popleft()
+        found, size = self._batches[0]
+        if isinstance(found, Run) and len(found.wanted) > offset_count_max:
+            first, rest = found.divide(offset_count_max)
+            if rest.wanted:
+                self._batches[0] = rest, size
+                return first
+        self._batches.popleft()
         self._size -= size
         self._room.set()
         return found

@@ -40,6 +40,23 @@ async def test_count_or_time_comes_first(cluster, *, group):
             assert records.has_ended
 
 
+@both_kinds
+@one_node
+async def test_slow_program_changes_partition_after_each_batch(cluster, *, group):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=2)
+        for _ in range(30):
+            await client.produce("t", b"backlog", partition=0)
+        async with client.consume("t", group=group) as records:
+            await anext(records)
+            await client.produce("t", b"urgent", partition=1)
+            values = []
+            for _ in range(3):
+                await asyncio.sleep(1)
+                values.append((await anext(records)).value)
+            assert b"urgent" in values
+
+
 @one_node
 async def test_portion_is_processed_at_next_call(cluster):
     async with client_of(cluster) as client:

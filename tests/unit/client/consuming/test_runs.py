@@ -174,9 +174,10 @@ def test_interrupted_decoding_loses_no_record(log, monkeypatch, group, has_group
 
     monkeypatch.setattr(batches, "plain_records", interrupted)
     with log.consume("single", group=group if has_group else None, end="latest") as consumer:
+        records = []
         with pytest.raises(KeyboardInterrupt):
-            next(consumer)
-        assert [record.offset for record in consumer] == list(range(10))
+            records.extend(iter(consumer.__next__, None))
+        assert [record.offset for record in (*records, *consumer)] == list(range(10))
 
 
 def test_each_checksum_is_verified():
