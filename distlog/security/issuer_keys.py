@@ -2,7 +2,7 @@
 
     --oidc-keys, or the issuer's discovery document -> worker -> parse_keys -> IssuerKeys.find
 
-A node fetches the keys at its start, periodically, and when a token names an unknown key.
+A node fetches the keys at its start, periodically, and when no known key has signed a token.
 If a fetch fails, the node keeps the old keys.
 """
 
@@ -116,7 +116,7 @@ class IssuerKeys:
         return [key for key in self.keys if key_id in (None, key.key_id)]
 
     async def look_up(self) -> None:
-        """Fetch the keys because a token names an unknown key, unless that was done recently."""
+        """Fetch the keys because a token has an unknown key, unless that was done recently."""
         now_s = self._clock.monotonic()
         if self._fetching is None:
             if now_s < self._next_lookup_s:

@@ -99,7 +99,10 @@ class Tokens:
         if user := self.remembered(token):
             return user
         if not self.is_signed(token, header):
-            raise NotAuthenticated(BAD_SIGNATURE)
+            # Some issuers give a new key the id of the old one, or no id.
+            await self.keys.look_up()
+            if not self.is_signed(token, header):
+                raise NotAuthenticated(BAD_SIGNATURE)
         try:
             user = self.holder(header, claims)
         except NotAuthenticated as error:

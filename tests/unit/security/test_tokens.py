@@ -180,6 +180,24 @@ async def test_new_key_works_at_once_and_withdrawn_key_stops(clock):
     watching.cancel()
 
 
+@pytest.mark.parametrize("members", [{"kid": "main"}, {}], ids=["same id", "no id"])
+@run_by(on_virtual_time)
+async def test_new_key_without_a_new_id_works_at_once(clock, *, members):
+    old, new = (ECKey.generate_key("P-256", members) for _ in "ab")
+    old_token = signed(old)
+    new_token = signed(new)
+    issuer = Published(old)
+    tokens = tokens_of(clock, issuer)
+    await tokens.check(old_token)
+    await pass_time(LOOKUP_PAUSE_S)
+    issuer.keys = (new,)
+    await asyncio.gather(*(tokens.check(new_token) for _ in "abc"))
+    for _ in range(3):
+        with pytest.raises(NotAuthenticated, match="signature fits no key"):
+            await tokens.check(old_token)
+    assert issuer.fetch_count == 2
+
+
 @run_by(on_virtual_time)
 async def test_forged_key_ids_cause_one_fetch_a_minute_and_refuse_no_new_key(clock):
     issuer = Published(KEY)
