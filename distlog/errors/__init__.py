@@ -129,9 +129,9 @@ class NotAuthenticated(DistlogError):
 
 @dataclass(eq=False)
 class LoginExpired(NotAuthenticated):
-    """The token has expired during the call.
+    """The token has expired during the call, or the user's password was set again.
 
-    Nothing more was read or written. Repeat it with a new token, as the client does.
+    Nothing more was read or written. Repeat the call with a new login, as the client does.
     """
 
     reason = "LOGIN_EXPIRED"

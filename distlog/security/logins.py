@@ -144,6 +144,10 @@ class Logins:
         """Return the time until a token expires."""
         return user.expires_ms - self._clock.wall_ms()
 
+    def exists(self, name: str) -> bool:
+        """Tell whether this node knows a user, with any password."""
+        return self._known(name) is not None
+
     def is_local(self, name: str) -> bool:
         """Tell whether a user comes from this node's settings, and so is unknown to other nodes."""
         return name in self._local_users

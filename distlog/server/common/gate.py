@@ -72,6 +72,7 @@ CANCELLED = "CANCELLED"
 # The time between two searches for the calls of removed users.  Many users may change at once.
 USERS_DELAY_S = 0.2
 LOGGED_OUT = "the user is gone, or has another password"
+PASSWORD_SET = "the user's password was set again"
 EXPIRED = "the token has expired"
 # Actions whose responses contain data, and not the outcome of a write.
 READING = (Action.CONSUME, Action.DESCRIBE)
@@ -257,8 +258,8 @@ class Gate:
     async def watch(self, access: Access, *, expires: bool = True) -> AsyncIterator[None]:
         """Interrupt the body as soon as the caller loses a right that the call has used.
 
-        Raises NotAuthorized if the policy denies the right, and NotAuthenticated if the caller's
-        user is removed.
+        Raises NotAuthorized if the policy denies the right, and `Access.logout_error` if the
+        caller's user is removed or changed.
 
         Args:
             expires: Whether to raise LoginExpired when the caller's token expires.
@@ -270,7 +271,7 @@ class Gate:
                 self._watched[access] = scope
                 # The user may have gone while the call waited for its admission.
                 if access.is_logged_out:
-                    raise NotAuthenticated(LOGGED_OUT)
+                    raise access.logout_error()
                 # At this point the call has used one resource, or none yet.
                 for resource in access.resources:
                     access.check_again(resource)
@@ -308,7 +309,7 @@ class Gate:
         self._next_user_check_s = asyncio.get_running_loop().time() + USERS_DELAY_S
         for access, scope in tuple(self._watched.items()):
             if access.is_logged_out:
-                access.refusal = NotAuthenticated(LOGGED_OUT)
+                access.refusal = access.logout_error()
                 expire_now(scope)
         for callback in self.users_checked:
             callback()
@@ -333,11 +334,6 @@ class Gate:
                         expire_now(scope)
                 if count % CHECKS_PER_STEP == 0:
                     await asyncio.sleep(0)
-
-
-def logged_out(user: User) -> NotAuthenticated:
-    """Return the error for a login that has ended."""
-    return LoginExpired(EXPIRED) if isinstance(user, TokenUser) else NotAuthenticated(LOGGED_OUT)
 
 
 class Access:
@@ -447,11 +443,12 @@ class Access:
             raise self.unconfirmed
         gate = self._gate
         if self.user is not None and gate.logins and not gate.logins.is_current(self.user):
-            if isinstance(self.user, TokenUser):
-                # The wall clock may be ahead of the stream's timer, and only a new stream brings a
-                # new token.
+            error = self.logout_error()
+            if isinstance(error, LoginExpired):
+                # The stream's own timer may come later, and only a new stream brings a new login.
+                self.refusal = error
                 gate.end_stream(self)
-            raise logged_out(self.user)
+            raise error
         # A stream checks each request.  An earlier permission holds until the policy changes.
         is_known = resource in self._resources and self._changes_seen == gate.change_count
         if not is_known and not self._is_allowed(action, resource):
@@ -552,6 +549,19 @@ class Access:
         logins = self._gate.logins
         return isinstance(user, StoredUser) and logins is not None and not logins.is_current(user)
 
+    def logout_error(self) -> NotAuthenticated:
+        """Return the error for a login that has ended.
+
+        A password that is set again may be the same one.  Only a new login can tell, so the client
+        gets the error that it retries.
+        """
+        if isinstance(self.user, TokenUser):
+            return LoginExpired(EXPIRED)
+        logins = self._gate.logins
+        if self.user is not None and logins is not None and logins.exists(self.user.name):
+            return LoginExpired(PASSWORD_SET)
+        return NotAuthenticated(LOGGED_OUT)
+
     def check_again(self, resource: str) -> None:
         """As `check`, for one of `resources`.  Also keeps the error in `refusal`."""
         try:
@@ -566,7 +576,7 @@ class Access:
         The call may have waited a long time for its response.
         """
         if self.operation in DELIVERING and self.is_logged_out:
-            raise NotAuthenticated(LOGGED_OUT)
+            raise self.logout_error()
         if self.is_outdated and not self.operation.is_administrative:
             for resource, action in tuple(self._resources.items()):
                 if action in READING:

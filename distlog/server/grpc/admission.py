@@ -12,10 +12,10 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from distlog.errors import DistlogError, NoLeader, NotAuthenticated, OutcomeUnknown
+from distlog.errors import DistlogError, NoLeader, OutcomeUnknown
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S
-from distlog.server.common.gate import CANCELLED, LOGGED_OUT, Access, Gate
+from distlog.server.common.gate import CANCELLED, Access, Gate
 from distlog.server.common.quotas import Meter, Meters
 from distlog.server.grpc import throttling
 from distlog.server.grpc.context import CallIn, Context, Handler, Origin
@@ -130,7 +130,7 @@ class Admission:
 
         async def check() -> None:
             if access is not None and access.is_logged_out:
-                raise NotAuthenticated(LOGGED_OUT)
+                raise access.logout_error()
             if access is not None and access.is_outdated:
                 await rpc.authorize(access, request)
 

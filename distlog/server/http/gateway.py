@@ -28,6 +28,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
+    LoginExpired,
     NoLeader,
     NotAuthenticated,
     NotLeader,
@@ -46,7 +47,7 @@ from distlog.server.common.deadlines import (
     catch_up,
     confirm_if_possible,
 )
-from distlog.server.common.gate import LOGGED_OUT, Access, Gate, logged_out
+from distlog.server.common.gate import EXPIRED, LOGGED_OUT, Access, Gate
 from distlog.server.common.quotas import Meter
 from distlog.server.grpc.context import Origin, StandIn
 from distlog.server.grpc.rpcs import RPCS
@@ -88,7 +89,7 @@ class Caller(StandIn):
         if self.is_current():
             return
         if self.token_user:
-            raise logged_out(self.token_user)
+            raise LoginExpired(EXPIRED)
         raise NotAuthenticated(f"the session has ended, or {LOGGED_OUT}")
 
     def origin(self) -> Origin:

@@ -149,6 +149,25 @@ async def test_password_change_ends_stream(server: Guarded) -> None:
 
 
 @run_by(run)
+async def test_streams_go_on_after_the_same_password_is_set_again(server: Guarded) -> None:
+    server.node.put_rules([Permission("alice", "*", "*")])
+    async with (
+        server.client() as client,
+        client.consume("orders") as records,
+        client.producer("orders") as producer,
+    ):
+        await producer.produce(b"two")
+        await producer.flush()
+        assert [(await anext(records)).value for _ in range(2)] == [b"one", b"two"]
+        waiting: asyncio.Task[Record] = asyncio.ensure_future(anext(records))
+        await server.node.until(lambda: server.node.waiting_count)
+        await client.set_user("alice", PASSWORD)
+        await producer.produce(b"three")
+        await producer.flush()
+        assert (await waiting).value == b"three"
+
+
+@run_by(run)
 async def test_open_stream_writes_nothing_after_a_password_change(server: Guarded) -> None:
     server.node.put_rules([Permission("alice", "*", "*")])
     async with grpc.aio.secure_channel(server.address, server.credentials) as channel:
