@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from distlog.client import Client, UnfinishedJob
 
 PAGE_SIZE_MAX = 200
-# The table shows this many characters of an error's first line, and of a key.
+# The table shows this many characters of an error's headline, and of a key.
 ERROR_LENGTH_MAX = 200
 KEY_LENGTH_MAX = 60
 JOB = re.compile(r"([^:]+):([0-9]{1,9}):([0-9]{1,19})")
@@ -76,10 +76,11 @@ async def list_jobs(client: Client, namespace: argparse.Namespace) -> ActionResu
 
 def _job_cells(job: UnfinishedJob, now_ms: int) -> dict[str, str]:
     """Return the text of each column; "" if the job has none."""
+    from distlog.client.consuming.reasons import headline
+
     due = ""
     if job.state != "running":
         due = f"in {duration_text(job.due_ms - now_ms)}" if job.due_ms > now_ms else "now"
-    first_line, _, _ = job.error.strip().partition("\n")
     return {
         "TOPIC": job.topic,
         "PARTITION": str(job.partition),
@@ -92,7 +93,7 @@ def _job_cells(job: UnfinishedJob, now_ms: int) -> dict[str, str]:
         "TASK": printable(job.task_name),
         "TASK_ID": printable(job.task_id),
         "KEY": _key_text(job),
-        "ERROR": printable(first_line[:ERROR_LENGTH_MAX]),
+        "ERROR": printable(headline(job.error)[:ERROR_LENGTH_MAX]),
     }
 
 

@@ -10,6 +10,8 @@ REASON_LENGTH_MAX = 4096
 CAUSE_COUNT_MAX = 4
 SEARCHED_COUNT_MAX = 100
 CAUSE_LENGTH_MAX = 250
+# The line of each cause begins with these words.  The console's jobs.js knows them too.
+CAUSE_PREFIX = "caused by "
 
 
 def reason_text(reason: object) -> str:
@@ -18,16 +20,21 @@ def reason_text(reason: object) -> str:
     return text.encode(errors="backslashreplace").decode()[:REASON_LENGTH_MAX]
 
 
-def _error_text(error: BaseException) -> str:
-    """Return the type and the message of an error, and then the end of its traceback.
+def headline(reason: str) -> str:
+    """Return the first line of a reason, followed by its causes."""
+    first_line, *rest = reason.strip().split("\n")
+    return ", ".join([first_line, *(line for line in rest if line.startswith(CAUSE_PREFIX))])
 
-    The causes are in the first line, because tables show only that line.
+
+def _error_text(error: BaseException) -> str:
+    """Return the type and the message of an error, its causes, and the end of its traceback.
+
+    Each cause has a line of its own, because programs compare or parse the first line.
     """
-    first_line, _, rest = _summary(error)[: REASON_LENGTH_MAX // 2].partition("\n")
+    head = _summary(error)[: REASON_LENGTH_MAX // 2].removesuffix("\n") + "\n"
     causes = [" ".join(_summary(each)[:CAUSE_LENGTH_MAX].split()) for each in _causes_of(error)]
     for cause in list(dict.fromkeys(causes))[-CAUSE_COUNT_MAX:]:
-        first_line += f", from {cause}"
-    head = f"{first_line}\n{rest}"
+        head += f"{CAUSE_PREFIX}{cause}\n"
     frames = "".join(traceback.format_tb(error.__traceback__))
     room = REASON_LENGTH_MAX - len(head)
     return (head + frames[-room:]).rstrip()

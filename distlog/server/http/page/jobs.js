@@ -147,10 +147,10 @@ function recordLink(topic, partition, offset) {
   return h("a", { href, title: `Partition ${partition}, offset ${count(offset)}` }, `${topic} · ${partition} · ${count(offset)}`);
 }
 
-/** Show the first line of an error, which opens to the whole text. @param {string} error */
+/** Show the first line of an error and its causes, which open to the whole text. @param {string} error */
 function errorText(error) {
   const text = error.trim();
   if (!text) return muted("–");
-  const [firstLine] = text.split("\n", 1);
-  return h("details", { class: "error-text" }, h("summary", {}, firstLine), h("pre", { tabindex: 0 }, text));
+  const headline = text.split("\n").filter((line, number) => !number || line.startsWith("caused by "));
+  return h("details", { class: "error-text" }, h("summary", {}, headline.join(", ")), h("pre", { tabindex: 0 }, text));
 }

@@ -50,7 +50,7 @@ def test_jobs_show_their_errors_as_text(distlog, capsys):
         return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
     topic = distlog.topic
-    error = "smtp is \x1b[2Jdown\nthe traceback"
+    error = "smtp is \x1b[2Jdown\ncaused by DNS\nthe traceback"
     with SyncClient(distlog.address) as log, log.queue(topic, group=topic, ordered=True) as jobs:
         assert said("jobs", topic) == ["no job is running, retried or delayed"]
         for key in (b"a", b"a", b"\x1b[2J\xff"):
@@ -59,7 +59,7 @@ def test_jobs_show_their_errors_as_text(distlog, capsys):
         next(jobs)
         assert said("jobs", topic, "--limit", "1") == [
             "TOPIC PARTITION OFFSET STATE ATTEMPTS BLOCKS DUE KEY ERROR",
-            f"{topic} 0 0 retried 1 1 in 10 minutes a smtp is ?[2Jdown",
+            f"{topic} 0 0 retried 1 1 in 10 minutes a smtp is ?[2Jdown, caused by DNS",
             "",
             f"there are more jobs: add --cursor 1:{topic}:0:2",
         ]

@@ -1,8 +1,8 @@
-"""The first line of a job's error names its causes."""
+"""A job's error names its causes, after its own type and message."""
 
 import asyncio
 
-from distlog.client.consuming.reasons import REASON_LENGTH_MAX, reason_text
+from distlog.client.consuming.reasons import REASON_LENGTH_MAX, headline, reason_text
 
 
 def caused(error, cause):
@@ -10,21 +10,23 @@ def caused(error, cause):
     return error
 
 
-def test_causes_precede_further_lines():
+def test_causes_leave_the_message_unchanged():
     error = caused(RuntimeError("cannot send\nto ann"), OSError("smtp\nis down"))
-    assert reason_text(error) == "RuntimeError: cannot send, from OSError: smtp is down\nto ann"
+    text = reason_text(error)
+    assert text == "RuntimeError: cannot send\nto ann\ncaused by OSError: smtp is down"
+    assert headline(text) == "RuntimeError: cannot send, caused by OSError: smtp is down"
 
 
 def test_group_names_each_different_member():
     inner = ExceptionGroup("inner", [OSError("a"), caused(KeyError("b"), OSError("c"))])
     text = reason_text(ExceptionGroup("outer", [OSError("a"), inner]))
-    assert text.split(", from ")[1:] == ["OSError: a", "KeyError: 'b'", "OSError: c"]
+    assert text.split("\ncaused by ")[1:] == ["OSError: a", "KeyError: 'b'", "OSError: c"]
 
 
 def test_context_counts_unless_it_is_suppressed():
     error = ValueError("bad")
     error.__context__ = OSError("secret")
-    assert reason_text(error) == "ValueError: bad, from OSError: secret"
+    assert reason_text(error) == "ValueError: bad\ncaused by OSError: secret"
     assert reason_text(caused(error, None)) == "ValueError: bad"
     assert reason_text(caused(TimeoutError(), asyncio.CancelledError())) == "TimeoutError"
 
@@ -35,5 +37,5 @@ def test_long_circular_chain_keeps_its_root():
         error = caused(RuntimeError(str(number) * 5000), error)
     root.__cause__ = error
     text = reason_text(error)
-    assert text.endswith("from OSError: smtp is down \\udc80")
+    assert text.endswith("caused by OSError: smtp is down \\udc80")
     assert len(text) <= REASON_LENGTH_MAX
