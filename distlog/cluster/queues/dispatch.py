@@ -22,7 +22,15 @@ from distlog.cluster.queues.turns import RetryTurns
 from distlog.records.delays import due_ms_of
 from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
-from distlog.state.queues.rows import Row, RowArray, Status, are_delayed, are_folded
+from distlog.state.queues.rows import (
+    Row,
+    RowArray,
+    Status,
+    are_delayed,
+    are_folded,
+    are_new,
+    job_counts,
+)
 from distlog.state.queues.settings import QueueSettings
 from distlog.state.queues.table import Position, QueueTable
 from distlog.state.topics import Partition
@@ -37,6 +45,8 @@ FULL_PAUSE_MS = 1000
 FINDING_COUNT_MAX = 20_000
 # A row with at least this many records is read as a chunk, and not as picks (record_cache.py).
 LONG_ROW_COUNT = 500
+# Beyond this many jobs, the new rows of a partition cannot come from the locks of a former leader.
+BACKLOG_COUNT_MIN = 10_000
 # One call of `fill` looks at no more than this many ranges, or about this many records.
 STEP_COUNT_MAX = 2000
 
@@ -246,8 +256,8 @@ class Dispatcher:
             self._ranges = []
         else:
             self.lines = None
-            self.scanned = self.position.cursor
-            self._retries, self._ranges = _other_entries(self.position)
+            rows, self.scanned = _without_backlog(self.position)
+            self._retries, self._ranges = _other_entries(rows)
         self.scan_problem = ""
         self.surplus_from = None
         self.reschedule()
@@ -685,11 +695,24 @@ class Dispatcher:
             lock.member.isolation.count_lost(-1, is_trial=lock.is_trial)
 
 
-def _other_entries(position: Position) -> tuple[list[Entry], list[Entry]]:
-    """Return the rows that are neither delayed nor folded, in the two heaps of `schedule_row`."""
+def _without_backlog(position: Position) -> tuple[RowArray, int]:
+    """Return the rows to schedule in an unordered queue, and the offset of the first fresh record.
+
+    Cancelling a job in a backlog moves the cursor, and gives the jobs before it a new row.  These
+    jobs stay fresh, or they would overtake all retries and ignore their limit.  Short rows are
+    scheduled anyway: they may be so many that they have filled that limit themselves.
+    """
     if not position.rows.usage.retry_row_count:
-        return [], []
+        return position.rows.array(position.cursor), position.cursor
     rows = position.rows.array()
+    counts = job_counts(rows)
+    is_long = are_new(rows) & (counts >= LONG_ROW_COUNT)
+    is_backlog = is_long & ((counts * is_long).cumsum() > BACKLOG_COUNT_MIN)
+    return rows[~is_backlog], int(rows["first"][is_backlog].min(initial=position.cursor))
+
+
+def _other_entries(rows: RowArray) -> tuple[list[Entry], list[Entry]]:
+    """Return the rows that are neither delayed nor folded, in the two heaps of `schedule_row`."""
     rows = rows[~are_delayed(rows) & ~are_folded(rows)]
     are_retries = (rows["due_ms"] > 0) & (rows["status"] == Status.WAITING)
     return _heap_of(rows[are_retries]), _heap_of(rows[~are_retries])

@@ -8,7 +8,7 @@ import pytest
 from distlog import JobRef
 from distlog.celery.envelope import Envelope
 from distlog.client import queue_admin
-from distlog.cluster.queues import capacity
+from distlog.cluster.queues import capacity, dispatch
 from distlog.cluster.queues.outcomes import Action
 from distlog.cluster.queues.record_cache import RecordCache
 from distlog.errors import (
@@ -280,6 +280,28 @@ async def test_scattered_cancels_cannot_stop_the_queue(cluster, *, monkeypatch):
             await cancel(cluster, offset)
     assert await cancel(cluster, 0, 6, 8) == ["done"] * 3
     assert sorted(await take(log, member)) == [1, 2, 4, 5, 9, 10]
+
+
+@run_by(simulated)
+async def test_backlog_before_a_cancel_stays_behind_retries_and_their_limit(
+    cluster, *, monkeypatch
+):
+    monkeypatch.setattr(capacity, "RETRY_ROW_COUNT_MAX", 8)
+    monkeypatch.setattr(dispatch, "BACKLOG_COUNT_MIN", 100)
+    log = await with_jobs(cluster, 1000)
+    await fail(log, await join(log), 1)
+    assert await cancel(cluster, 900) == ["done"]
+    assert await retry(cluster, 0) == ["done"]
+    cluster.leader().crash()
+    log = await wait_for_leader(cluster)
+    member = await join(log)
+    assert await take(log, member, 1, wait_s=10) == {0: 2}
+    failed = []
+    while len(failed) < 20 and (taken := await fail(log, member, 1)):
+        failed += taken
+    assert failed == [1, 2, 3, 4, 5, 6]
+    await cancel(cluster, *failed)
+    assert list(await take(log, member, 1000, wait_s=10)) == [*range(7, 900), *range(901, 1000)]
 
 
 @run_by(simulated, ONE)
