@@ -81,6 +81,9 @@ class Cluster:
         self._settings = own | {name: _text(name, value) for name, value in settings.items()}
         # Whether the nodes of each shard find each other by Serf, and not by a list of peers.
         self._has_serf = settings.get("discovery") == "serf" and FORMING.isdisjoint(settings)
+        if "serf_listen" in settings and node_count > 1:
+            # The agents' ports are then unknown, so they cannot join each other.
+            self._has_serf = False
         self._uses = (*USES, "serf_listen") if self._has_serf else USES
         uses = (*self._uses, RELAY)
         # By node name and purpose.  A socket that is bound but does not listen reserves its port:

@@ -19,6 +19,11 @@ def test_three_nodes_form_a_cluster_and_survive_faults():
         assert [record.value for record in cluster.records(leader)] == [b"first"]
 
 
+def test_agents_on_unknown_ports_form_a_cluster():
+    with testing.cluster(discovery="serf", serf_listen="127.0.0.1:0") as cluster:
+        assert cluster.produce_once(cluster.leader, b"first") == 0
+
+
 def test_single_node_waits_for_no_others():
     with testing.node(discovery="serf") as node:
         assert node.produce_once("n1", b"first") == 0
