@@ -99,6 +99,22 @@ def test_operator_cancels_a_blocking_job(make_cluster):
     at_follower(make_cluster(), story)
 
 
+def test_retry_of_all_works_with_long_keys(make_cluster):
+    async def story(page, client):
+        await client.create_topic("mail")
+        for _ in range(80):
+            await client.produce("mail", b"a letter", key=b"k" * 4000)
+        async with client.queue("mail", group="senders") as jobs:
+            for _ in range(80):
+                (await anext(jobs)).retry(600)
+        await page.goto("/queues/senders")
+        await press(page, "Retry all")
+        await press(page.get_by_role("dialog"), "Retry now")
+        await expect(page.locator(".stats dd").first).to_have_text("80")
+
+    at_follower(make_cluster(), story)
+
+
 def test_errors_need_the_rights_of_the_viewer(make_cluster):
     async def story(page, client):
         reads_jobs = Rule("*", "mail", "consume")

@@ -44,7 +44,8 @@ export function retryAll(group, refresh) {
     do {
       /** @type {JobPage} */
       const page = await get("/v1/queues/{group}/jobs", { group, limit: PAGE_SIZE, cursor });
-      const jobs = page.jobs.filter((job) => job.state === "retried").map(refOf);
+      // The page is fresh, and its keys could exceed the size of a request.
+      const jobs = page.jobs.filter((job) => job.state === "retried").map((job) => refOf({ ...job, key: null }));
       if (jobs.length) {
         const answer = await send("post", "/v1/queues/{group}/retry", { group }, { jobs });
         doneCount += answer.jobs.filter((job) => job.result === "done").length;
