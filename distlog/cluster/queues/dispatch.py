@@ -194,7 +194,13 @@ class Dispatcher:
     """Hands out the records of one partition for one queue, during one term."""
 
     def __init__(
-        self, queue: str, partition: Partition, position: Position, *, is_ordered: bool
+        self,
+        queue: str,
+        partition: Partition,
+        position: Position,
+        *,
+        is_ordered: bool,
+        is_full: bool,
     ) -> None:
         self.queue = queue
         self.partition = partition
@@ -245,10 +251,14 @@ class Dispatcher:
         self.is_reading = False
         # The delayed records from here on were found beyond the limit of the queue (folding.py).
         self.surplus_from: int | None = None
-        self.start_over(is_ordered=is_ordered)
+        self.start_over(is_ordered=is_ordered, is_full=is_full)
 
-    def start_over(self, *, is_ordered: bool) -> None:
-        """Find the unfinished records again.  An ordered queue reads them all, for their keys."""
+    def start_over(self, *, is_ordered: bool, is_full: bool) -> None:
+        """Find the unfinished records again.  An ordered queue reads them all, for their keys.
+
+        Args:
+            is_full: Whether the queue is at its limit of retries.
+        """
         if is_ordered:
             self.lines = KeyLines()
             self.scanned = self.position.first_unfinished
@@ -256,7 +266,7 @@ class Dispatcher:
             self._ranges = []
         else:
             self.lines = None
-            rows, self.scanned = _without_backlog(self.position)
+            rows, self.scanned = _without_backlog(self.position, is_full=is_full)
             self._retries, self._ranges = _other_entries(rows)
         self.scan_problem = ""
         self.surplus_from = None
@@ -695,19 +705,19 @@ class Dispatcher:
             lock.member.isolation.count_lost(-1, is_trial=lock.is_trial)
 
 
-def _without_backlog(position: Position) -> tuple[RowArray, int]:
+def _without_backlog(position: Position, *, is_full: bool) -> tuple[RowArray, int]:
     """Return the rows to schedule in an unordered queue, and the offset of the first fresh record.
 
     Cancelling a job in a backlog moves the cursor, and gives the jobs before it a new row.  These
-    jobs stay fresh, or they would overtake all retries and ignore their limit.  Short rows are
-    scheduled anyway: they may be so many that they have filled that limit themselves.
+    jobs stay fresh, or they would overtake all retries and ignore their limit.  A full queue
+    schedules its short rows anyway, because they may have filled that limit themselves.
     """
     if not position.rows.usage.retry_row_count:
         return position.rows.array(position.cursor), position.cursor
     rows = position.rows.array()
     counts = job_counts(rows)
-    is_long = are_new(rows) & (counts >= LONG_ROW_COUNT)
-    is_backlog = is_long & ((counts * is_long).cumsum() > BACKLOG_COUNT_MIN)
+    may_wait = are_new(rows) & (counts >= (LONG_ROW_COUNT if is_full else 1))
+    is_backlog = may_wait & ((counts * may_wait).cumsum() > BACKLOG_COUNT_MIN)
     return rows[~is_backlog], int(rows["first"][is_backlog].min(initial=position.cursor))
 
 

@@ -179,8 +179,9 @@ class RunningQueues:
             queue.settings = parse_settings(stored.configs)
             queue.configs = stored.configs
             if _needs_new_lines(old, queue.settings):
+                is_full = self._capacity.retry_fullness(stored) >= 1
                 for each in queue.dispatchers.values():
-                    each.start_over(is_ordered=queue.settings.is_ordered)
+                    each.start_over(is_ordered=queue.settings.is_ordered, is_full=is_full)
             queue.wakeups.update_all()
         return queue
 
@@ -223,7 +224,10 @@ class RunningQueues:
         if found is None and position is not None:
             partition = self._attachment.state.partition_by_id(partition_id)
             assert partition is not None, "a position goes with its partition"
-            found = Dispatcher(name, partition, position, is_ordered=queue.settings.is_ordered)
+            is_full = self._capacity.retry_fullness(queue.stored) >= 1
+            found = Dispatcher(
+                name, partition, position, is_ordered=queue.settings.is_ordered, is_full=is_full
+            )
             queue.dispatchers[partition_id] = found
             queue.wakeups.add(found)
         return found

@@ -20,7 +20,7 @@ from distlog.errors import (
     PartitionNotFound,
     TopicNotFound,
 )
-from distlog.state.queues.settings import DEAD_LETTER_TOPIC
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC, ORDERED
 from tests.simulation.queues import small_limits
 from tests.simulation.queues.jobs import (
     HOUR_MS,
@@ -302,6 +302,23 @@ async def test_backlog_before_a_cancel_stays_behind_retries_and_their_limit(
     assert failed == [1, 2, 3, 4, 5, 6]
     await cancel(cluster, *failed)
     assert list(await take(log, member, 1000, wait_s=10)) == [*range(7, 900), *range(901, 1000)]
+
+
+@pytest.mark.parametrize("row_count_max", [100, 4], ids=["room", "full"])
+@run_by(simulated, ONE)
+async def test_many_cancels_in_a_backlog_stall_no_job(cluster, *, monkeypatch, row_count_max):
+    monkeypatch.setattr(dispatch, "BACKLOG_COUNT_MIN", 2)
+    log = await with_order(cluster, "abcdefghijklmnopqrstuvwxyz")
+    member = await join(log)
+    await fail(log, member, 1)
+    cancelled = [5, 10, 15, 20, 25]
+    await cancel(cluster, *cancelled)
+    await retry(cluster, 0)
+    monkeypatch.setattr(capacity, "RETRY_ROW_COUNT_MAX", row_count_max)
+    await log.queue_admin.configure("q", {ORDERED: "false"})
+    taken = list(await take(log, member, 26))
+    assert sorted(taken + cancelled) == list(range(26))
+    assert taken[0] == 0 or row_count_max == 4
 
 
 @run_by(simulated, ONE)

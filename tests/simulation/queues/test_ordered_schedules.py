@@ -210,8 +210,8 @@ def test_each_key_keeps_its_order(seed, monkeypatch):
 def new_leader_begins_at_the_cursor(monkeypatch):
     start_over = Dispatcher.start_over
 
-    def lax(dispatcher, *, is_ordered):
-        start_over(dispatcher, is_ordered=is_ordered)
+    def lax(dispatcher, *, is_ordered, is_full):
+        start_over(dispatcher, is_ordered=is_ordered, is_full=is_full)
         position = dispatcher.position
         dispatcher.scanned = position.cursor
         for row in position.unfinished(0, position.cursor) if is_ordered else ():
