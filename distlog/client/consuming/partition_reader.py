@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.throttle import Throttle
@@ -73,8 +73,17 @@ PREFETCH_SIZE = 4 << 20
 
 # A consumer aims to give all its partitions a turn within this time.
 ROUND_S = 0.25
+# With many partitions, each turn may take this long, because a change of turns takes time too.
+TURN_S = 0.005
 # A turn is at most so many times as long as the partition's last one.
 TURN_GROWTH_MAX = 4
+
+
+@dataclass(slots=True)
+class TurnCount:
+    """How often the readers of one consumer were asked for a batch."""
+
+    value: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +101,7 @@ class ReadSettings:
     prefetch_size: int = PREFETCH_SIZE
     # Read only the topic with this id, and not a later one of the same name; 0: any.
     topic_id: int = 0
+    turn_count: TurnCount = field(default_factory=TurnCount, compare=False, repr=False)
 
 
 class PartitionReader:
@@ -162,6 +172,8 @@ class PartitionReader:
         # The number of offsets that `next` has returned last, and when, on the loop's clock.
         self._returned_count = 0
         self._returned_at = 0.0
+        # The consumer's count of turns at this reader's last one.
+        self._turn_number = 0
 
     async def next(self) -> Received | PartitionCount | None:
         """Wait for the next batch, or for a new number of partitions, and return it.
@@ -175,17 +187,21 @@ class PartitionReader:
         finally:
             self._watch.end()
 
-    def _turn_length(self) -> int:
-        """Return how many offsets of a run the program will probably process within ROUND_S.
+    def _begin_turn(self) -> int:
+        """Return how many offsets of a run the program will probably process in its turn.
 
         Otherwise a slow program would spend minutes on one run, while the other partitions wait.
         """
+        turn_count = self._settings.turn_count
+        turn_count.value += 1
+        round_s = max(ROUND_S, TURN_S * (turn_count.value - self._turn_number))
+        self._turn_number = turn_count.value
         spent_s = asyncio.get_running_loop().time() - self._returned_at
-        factor = ROUND_S / max(spent_s, ROUND_S / TURN_GROWTH_MAX)
+        factor = round_s / max(spent_s, round_s / TURN_GROWTH_MAX)
         return max(1, math.ceil(self._returned_count * factor))
 
     async def _next(self) -> Received | PartitionCount | None:
-        turn_length = self._turn_length()
+        turn_length = self._begin_turn()
         while not self.is_at_end:
             try:
                 if self._stream is None:

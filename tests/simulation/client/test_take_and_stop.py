@@ -2,9 +2,11 @@
 
 import asyncio
 from contextlib import suppress
+from itertools import groupby
 
 import pytest
 
+from distlog.client.consuming import partition_reader
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import simulated
@@ -55,6 +57,21 @@ async def test_slow_program_changes_partition_after_each_batch(cluster, *, group
                 await asyncio.sleep(1)
                 values.append((await anext(records)).value)
             assert b"urgent" in values
+
+
+@both_kinds
+@one_node
+async def test_quick_program_gets_runs_of_many_partitions(cluster, *, monkeypatch, group):
+    monkeypatch.setattr(partition_reader, "ROUND_S", 0.001)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=4)
+        for number in range(80):
+            await client.produce("t", b"%d" % (number % 4), partition=number % 4)
+        values = []
+        async for record in client.consume("t", group=group, end="latest"):
+            values.append(record.value)
+            await asyncio.sleep(0.001)
+        assert len(list(groupby(values))) < len(values) / 2
 
 
 @one_node
