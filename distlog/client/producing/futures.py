@@ -125,7 +125,8 @@ class _SignalSafeCondition(threading.Condition):
     """A condition whose `with` runs no Python code.
 
     A signal handler that raises in the methods of the standard class leaves the lock held.  The
-    event loop would then wait for it for ever.
+    event loop would then wait for it for ever.  Python 3.14 leaves a gap that no class can close:
+    it also runs handlers between a lock's `__enter__` and the body of the `with`.
     """
 
     __enter__ = property(attrgetter("_lock.__enter__"))

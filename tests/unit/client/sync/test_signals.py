@@ -47,7 +47,10 @@ class Signal:
         finally:
             sys.setprofile(None)
 
-    def _check(self, frame, event, _argument):
+    def _check(self, frame, event, argument):
+        if event == "c_return" and argument.__name__ == "__enter__":
+            # Python 3.14 checks here too, and then even a plain `with lock` keeps its lock.
+            return
         if event in ("call", "c_return") and frame.f_code.co_filename != __file__:
             self.left_count -= 1
             if self.left_count == -1:
