@@ -2,7 +2,7 @@
 
 - each offset holds the source's record, or none;
 - each group reads all copied records that it had not committed;
-- no schema id has two meanings.
+- no schema id has two meanings, and a mirror topic's latest schema is the source's.
 
 Both sites are simulated clusters.  librdkafka cannot reach them, so a `FakeSource` has the records
 and the offsets of the active one.
@@ -11,6 +11,7 @@ and the offsets of the active one.
 import asyncio
 import json
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -19,8 +20,10 @@ import pytest
 from distlog.cli.admin import schema_import
 from distlog.cli.admin.schema_import import SourceRegistry, SourceVersion, mirror_schemas
 from distlog.errors import SchemaNotFound, TopicNotFound
+from distlog.mirror.schema_ids import skip_schema_ids
 from distlog.mirror.target import fetch_positions
 from tests.simulation.mirror.fake_source import DISTLOG_ID, FakeSource, new_sites, simulated
+from tests.support.mirrored import MIRROR_CONFIGS
 
 TOPICS = ("a", "b")
 PARTITIONS = [(topic, number) for topic in TOPICS for number in range(2)]
@@ -110,17 +113,11 @@ class Story:
     # --- Switching ---
 
     async def switch_to(self, standby, *, is_planned):
-        async def copy_schemas():
-            registry = SourceRegistry("http://127.0.0.1", "", 1)
-            problems = (await mirror_schemas(standby.client, registry)).problems
-            assert not problems
-            return problems
-
         for topic in TOPICS:
             with suppress(TopicNotFound):
                 await standby.client.delete_topic(topic)
         standby.source = self.source
-        standby.copy_schemas = copy_schemas
+        standby.copy_schemas = partial(copy_schemas, standby.client)
         # The first run is long enough to copy the groups.
         for step_count in (160, self.random.randrange(200), self.random.randrange(5, 120)):
             async with standby.running():
@@ -144,6 +141,10 @@ class Story:
     async def check_nothing_lost(self, standby):
         for topic in TOPICS:
             await standby.assert_equal(topic)
+        await self.check_latest_schemas(standby)
+
+    async def check_latest_schemas(self, standby):
+        for topic in TOPICS:
             there = (await self.client.describe_schemas(f"{topic}-value")).versions
             here = (await standby.client.describe_schemas(f"{topic}-value")).versions
             if there:
@@ -173,6 +174,13 @@ class Story:
         log.cut(start, end)
 
 
+async def copy_schemas(client):
+    registry = SourceRegistry("http://127.0.0.1", "", 1)
+    problems = (await mirror_schemas(client, registry)).problems
+    assert not problems
+    return problems
+
+
 @pytest.mark.seeds(40, sample=4)
 def test_switches_skip_no_work(seed, monkeypatch):
     async def run(first):
@@ -182,5 +190,42 @@ def test_switches_skip_no_work(seed, monkeypatch):
             await story.switch_to(second, is_planned=False)
             await story.switch_to(rebuilt if seed % 2 else first, is_planned=True)
             await story.switch_to(second, is_planned=False)
+
+    simulated(run, seed)
+
+
+@pytest.mark.seeds(20, sample=2)
+def test_latest_schema_survives_many_failovers(seed, monkeypatch):
+    random = Random(seed)
+
+    async def change_schemas(story):
+        for _ in range(random.randrange(6)):
+            await random.choice([story.register, story.register, story.withdraw])()
+
+    async def fail_over(story, standby):
+        if random.random() < 0.5:
+            # The command's first round can end before it has created the topics.
+            await copy_schemas(standby.client)
+        for topic in TOPICS:
+            await standby.client.create_topic(topic, configs=MIRROR_CONFIGS)
+        for _ in range(2):
+            await copy_schemas(standby.client)
+            await story.check_latest_schemas(standby)
+            settled = await standby.client.list_schemas()
+            await copy_schemas(standby.client)
+            assert await standby.client.list_schemas() == settled
+            await change_schemas(story)
+        await skip_schema_ids(standby.client, random.randrange(1 << 40))
+        for topic in TOPICS:
+            await standby.client.delete_topic(topic)
+        story.client = standby.client
+        await change_schemas(story)
+
+    async def run(first):
+        story = Story(random, first)
+        monkeypatch.setattr(schema_import, "_read", story.read_registry)
+        async with new_sites(seed + 1) as second:
+            for standby in [second, first] * 3:
+                await fail_over(story, standby)
 
     simulated(run, seed)
