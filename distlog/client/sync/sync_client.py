@@ -131,7 +131,7 @@ class SyncClient(SyncBase):
             user: The user for a login with a password.
             password: That user's password.
             token: An OIDC token to log in with, or a function that returns tokens.  The client
-                calls the function in a thread, before the last token expires.
+                calls the function in a thread, before the last token expires or when it is refused.
             token_file: A file with the token, which the client reads again when the file changes.
             insecure_passwords: Whether to send the password or the token over unencrypted
                 connections too, where others can read it.

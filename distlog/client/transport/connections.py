@@ -31,7 +31,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import SMALL_SIZE_MAX, told_size
 from distlog.api.shards import KNOWS_SHARDS
-from distlog.api.status import DETAILS_KEY
+from distlog.api.status import DETAILS_KEY, status_of
 from distlog.base.tcp_counters import MarkedSocket, Traffic, has_counters
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import is_wall_clock_patched
@@ -49,7 +49,7 @@ from distlog.client.transport.channel import (
 from distlog.client.transport.lines import PING_AFTER_S, PING_TIMEOUT_S, UNSEEN_MAX_S, Line, Lines
 from distlog.client.transport.login import NO_LOGIN, Login
 from distlog.client.transport.timeouts import LineTimeout
-from distlog.errors import causes
+from distlog.errors import LoginExpired, NotAuthenticated, causes
 
 # How long the client waits for a connection.
 CONNECT_TIMEOUT_S = 2.0
@@ -233,6 +233,8 @@ class Connections:
         self._connections: list[ClientConnection] = []
         # The connection of each stream, also after its end.
         self._streams: WeakKeyDictionary[Any, ClientConnection] = WeakKeyDictionary()
+        # The login's metadata with which each stream was opened.
+        self._stream_logins: WeakKeyDictionary[Any, Metadata] = WeakKeyDictionary()
         # Abandoned connections that still carry streams.
         self._given_up: set[ClientConnection] = set()
         # The tasks that close connections.
@@ -323,8 +325,8 @@ class Connections:
         path = rpc.path
         began_at = asyncio.get_running_loop().time()
         knows_shards = not self.assumes_no_shards or path in PLACING
-        has_login = has_login and path != GET_SERVERS
-        settings = self._with_metadata(given, route, knows_shards=knows_shards, has_login=has_login)
+        login = self.login.metadata if has_login and path != GET_SERVERS else ()
+        settings = self._with_metadata(given, login, route, knows_shards=knows_shards)
         connection.call_count += 1
         try:
             method = connection.method(rpc)
@@ -344,6 +346,7 @@ class Connections:
             # The traceback holds the call.
             FORKS.keep_in_children(failure)
             self._learn_from(failure, connection, began_at)
+            self._expire_if_refused(failure, login)
             if knows_shards or not _is_refused_as_older(failure):
                 raise
             # The cluster has just gained a shard.  The refused call had no effect.
@@ -376,24 +379,34 @@ class Connections:
         route: Metadata = (),
     ) -> Any:
         """Open a stream.  `call` explains the arguments."""
-        settings = self._with_metadata(given, route, knows_shards=True, has_login=True)
+        login = self.login.metadata
+        settings = self._with_metadata(given, login, route, knows_shards=True)
         stream = connection.method(rpc)(*arguments, **settings)
         connection.call_count += 1
         FORKS.keep_in_children(stream)
         self._streams[stream] = connection
+        self._stream_logins[stream] = login
         stream.add_done_callback(self._ended)
         return stream
 
     def _with_metadata(
-        self, settings: dict[str, Any], route: Metadata, *, knows_shards: bool, has_login: bool
+        self, settings: dict[str, Any], login: Metadata, route: Metadata, *, knows_shards: bool
     ) -> dict[str, Any]:
-        login = self.login.metadata if has_login else ()
         added = (*login, *self.login.client_id, *route)
         if knows_shards:
             added += (KNOWS_SHARDS,)
         if not added:
             return settings
         return {**settings, "metadata": (*(settings.get("metadata") or ()), *added)}
+
+    def _expire_if_refused(self, failure: grpc.aio.AioRpcError, login: Metadata) -> None:
+        """Turn the refusal of a replaceable token into LoginExpired, which all callers retry."""
+        if not login or failure.code() is not grpc.StatusCode.UNAUTHENTICATED:
+            return
+        refusal = read_error(failure, "")
+        if type(refusal) is NotAuthenticated and self.login.replace_refused(login):
+            status = status_of(LoginExpired(refusal.problem))
+            failure.trailing_metadata()[DETAILS_KEY] = status.details
 
     def _ended(self, stream: Stream) -> None:
         self._release(self._streams[stream])
@@ -471,9 +484,10 @@ class Connections:
         self._streams[stream].heard_at = asyncio.get_running_loop().time()
 
     def learn_from(self, stream: Stream, failure: grpc.aio.AioRpcError) -> None:
-        """Stop using the connection of `stream` if the stream's failure suggests it is dead."""
+        """Stop using the connection or the token of `stream`, if the failure is their fault."""
         now = asyncio.get_running_loop().time()
         self._learn_from(failure, self._streams[stream], now)
+        self._expire_if_refused(failure, self._stream_logins[stream])
 
     def _learn_from(
         self, failure: grpc.aio.AioRpcError, connection: ClientConnection, began_at: float

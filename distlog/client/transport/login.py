@@ -2,6 +2,8 @@
 
 A node ends streams when their token expires.
 The client then opens the streams again, with its newest token.
+A token from a function also counts as expired when a node refuses it, because its issuer may have
+withdrawn the key.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from distlog.api.login import TOKEN, TOKEN_SIZE_MAX, login_metadata, token_metad
 from distlog.base.texts import decode_text
 from distlog.client.arguments import check_texts, check_type
 from distlog.client.forks import FORKS
+from distlog.client.transport.channel import Metadata
 from distlog.errors import InvalidRequest, LoginExpired, NotAuthenticated
 
 logger = logging.getLogger("distlog.client.routing")
@@ -35,6 +38,8 @@ RENEWAL_PART = 0.5
 RENEWAL_PAUSE_S = 0.2
 # The pause after the token function has failed.
 RETRY_PAUSE_S = 1.0
+# The client replaces a refused token at most this often.  Refusals in between are final.
+REPLACEMENT_PAUSE_S = 30.0
 # How long a call waits for the token function while the last token is still valid.
 WAIT_S = 0.2
 # How long a call waits for the token function without a valid token.
@@ -62,6 +67,10 @@ class Login:
 
     async def renew(self) -> None:
         """Update `metadata` if a renewal is due.  Raises NotAuthenticated."""
+
+    def replace_refused(self, _refused: Metadata) -> bool:
+        """Note that a node has refused this `metadata`.  Tell whether a retry gets a new login."""
+        return False
 
 
 NO_LOGIN = Login()
@@ -115,6 +124,9 @@ class TokenSource(Login):
         self._expires_at_s = 0.0
         # Why the last call of the function failed; "" if it succeeded.
         self._problem = ""
+        # The latest metadata that was replaced after a refusal, and when the next one may be.
+        self._replaced: Metadata | None = None
+        self._may_replace_at_s = 0.0
         # Resolves when the latest call of the function has ended.
         self._asking: Future[None] | None = None
         self._lock = threading.Lock()
@@ -136,13 +148,28 @@ class TokenSource(Login):
             error = LoginExpired if self.metadata else NotAuthenticated
             raise error(f"the token function failed: {self._problem}")
 
-    def _ask_if_due(self) -> Future[None] | None:
+    def replace_refused(self, refused: Metadata) -> bool:
+        with self._own_lock():
+            now_s = time.time()
+            if now_s >= self._may_replace_at_s:
+                self._may_replace_at_s = now_s + REPLACEMENT_PAUSE_S
+                self._replaced = refused
+                if refused is self.metadata:
+                    self._due_at_s = 0.0
+                    self._expires_at_s = 0.0
+            # By identity: if the function returns the same token again, its refusal is final.
+            return refused is self._replaced
+
+    def _own_lock(self) -> threading.Lock:
         if self._pid != FORKS.pid():
             # The thread that was asking, or held the lock, does not exist in a forked child.
             self._lock = threading.Lock()
             self._asking = None
             self._pid = FORKS.pid()
-        with self._lock:
+        return self._lock
+
+    def _ask_if_due(self) -> Future[None] | None:
+        with self._own_lock():
             if time.time() < self._due_at_s:
                 return None
             if self._asking is None or self._asking.done():

@@ -13,6 +13,7 @@ from itertools import count
 
 import confluent_kafka
 import pytest
+from joserfc.jwk import ECKey
 
 from distlog.cli.admin import whoami
 from distlog.cli.common.connecting import print_action
@@ -21,6 +22,7 @@ from distlog.errors import InvalidRequest, NotAuthenticated, NotAuthorized
 from distlog.security.authorizer import Authorizer
 from distlog.security.logins import Logins
 from distlog.security.policy import Permission, RoleMembership
+from distlog.security.tokens import Tokens
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
@@ -36,7 +38,7 @@ from tests.support.one_node import OneNode, StoppedClock, one_node
 from tests.support.process_cluster import until
 from tests.support.running import run_by
 from tests.support.secured_server import RecordedAudit
-from tests.support.tokens import NOW_S, signed, tokens_of
+from tests.support.tokens import KEY, NOW_S, key_set, signed, tokens_of
 
 RULES = (Permission("admin", "*", "*"), Permission("oidc-group:team", "default", "*"))
 
@@ -51,12 +53,13 @@ class Ports:
     clock: StoppedClock
     kafka: kafka_server.Serving
     grpc: Listener
+    tokens: Tokens
 
     def client(self, **login) -> Client:
         return Client(self.node.log.peers.client_address, insecure_passwords=True, **login)
 
 
-def run(story) -> None:
+def run(story, fetch_keys=lambda: key_set(KEY)) -> None:
     async def main() -> None:
         async with asyncio.timeout(60), one_node() as node:
             node.put_rules(RULES)
@@ -64,14 +67,15 @@ def run(story) -> None:
             authorizer = Authorizer()
             await follow_policy(node.log.policy, authorizer, is_strict=True)
             settings = {"allows_plaintext_passwords": True, "refusal_delay_s": 0, "clock": clock}
-            logins = Logins(node.log.users, None, bytes, tokens=tokens_of(clock), **settings)
+            tokens = tokens_of(clock, fetch_keys)
+            logins = Logins(node.log.users, None, bytes, tokens=tokens, **settings)
             gate = Gate(authorizer, RecordedAudit(), bytes, logins=logins)
             place = {"host": "127.0.0.1", "port": 0, "insecure": False, "limits": ONE_SERVER}
             grpc = Listener(node.log, random_bytes=bytes, now=time.monotonic, gate=gate, **place)
             node.log.peers.client_address = f"127.0.0.1:{await grpc.start()}"
             try:
                 async with kafka_server.serving(node, gate=gate) as kafka:
-                    await story(Ports(node, clock, kafka, grpc))
+                    await story(Ports(node, clock, kafka, grpc, tokens))
             finally:
                 await grpc.stop(timeout_s=0)
                 await drain_calls()
@@ -218,6 +222,67 @@ def test_function_is_called_once_for_each_token():
                     await client.produce(b"x")
 
     run(story)
+
+
+async def write_singly(client):
+    await asyncio.gather(client.produce(b"second"), client.describe_topic("default"))
+
+
+async def write_by_producer(client):
+    async with await client.open_producer() as producer:
+        await producer.produce(b"second")
+
+
+async def read_and_write(client):
+    async with client.consume() as records:
+        assert (await anext(records)).value == b"first"
+    await client.produce(b"second")
+
+
+async def work_and_write(client):
+    async with client.queue("default", group="default") as jobs:
+        assert (await anext(aiter(jobs))).value == b"first"
+    await client.produce(b"second")
+
+
+@pytest.mark.parametrize("use", [write_singly, write_by_producer, read_and_write, work_and_write])
+def test_token_of_a_withdrawn_key_is_replaced(use):
+    keys = [KEY]
+    calls = []
+
+    def fetch() -> str:
+        calls.append(None)
+        return token(time.time() - NOW_S + 3600, key=keys[0])
+
+    async def story(ports: Ports) -> None:
+        ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+        async with ports.client(token=fetch) as client:
+            await client.produce(b"first")
+            keys[0] = ECKey.generate_key(auto_kid=True)
+            ports.clock.now_ms += 600_000
+            await ports.tokens.keys._begin_fetch()
+            await use(client)
+        assert len(calls) == 2
+        assert ports.node.high_watermark() == 2
+
+    run(story, lambda: key_set(*keys))
+
+
+@pytest.mark.parametrize("use", [write_by_producer, read_and_write])
+@run_by(run)
+async def test_refusal_of_the_replacement_is_final(ports: Ports, *, use):
+    wrong = token(time.time() - NOW_S + 3600, aud="account")
+    calls = []
+
+    def fetch() -> str:
+        calls.append(None)
+        return wrong
+
+    async with ports.client(token=fetch) as client:
+        for _ in range(3):
+            with pytest.raises(NotAuthenticated, match=r"login refused: .*audience"):
+                await use(client)
+    assert len(calls) == 2
 
 
 @run_by(run)
