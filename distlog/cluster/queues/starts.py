@@ -28,7 +28,7 @@ from distlog.cluster.shards.owners import Owners
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, WrongShard
 from distlog.state.commands import StartOnShards, StartQueue
-from distlog.state.metadata.queue_metadata import FROM_BEGINNING
+from distlog.state.metadata.queue_metadata import FROM_BEGINNING, topics_of
 from distlog.state.moves.queue_cutover import check_change, moving
 from distlog.state.queues.settings import EARLIEST, LATEST, QueueSettings
 from distlog.state.queues.table import StoredQueue
@@ -76,10 +76,12 @@ class Starts:
             raise moving(error.shard, f"a partition of {topic.name}") from None
 
     async def complete(self, name: str) -> None:
-        """Store the cursors that the metadata records of a queue have left to this shard."""
+        """Store this shard's missing cursors in a queue's topics, as in added partitions."""
         state = self._attachment.state
         if queue := state.queues.by_name.get(name):
-            for topic in filter(None, map(state.topic_by_id, list(queue.starts))):
+            # By id, because a topic may be deleted while an earlier one gets its cursors.
+            topic_ids = [topic.topic_id for topic in topics_of(state, queue)]
+            for topic in filter(None, map(state.topic_by_id, topic_ids)):
                 await self._fill(name, queue, topic, refuse_new_topic)
 
     async def _fill(

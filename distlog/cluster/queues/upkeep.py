@@ -142,8 +142,8 @@ class QueueUpkeep:
     async def _sweep(self) -> None:
         """Finish and report the unfinished records that were trimmed.
 
-        Also drop the locks of deleted topics, and store the cursors that the metadata has left
-        open.
+        Also drop the locks of deleted topics, and store missing cursors.  Without a cursor, the
+        jobs of a partition are not counted, so an autoscaler would start no worker for them.
         """
         self._settling.clear_problems()
         self._capacity.sweep()
@@ -159,8 +159,7 @@ class QueueUpkeep:
             with contextlib.suppress(DistlogError):
                 while await self._finish_trimmed(name, partition_id):
                     pass
-        ordered = [name for name, queue in state.queues.by_name.items() if queue.starts]
-        async for name in paced(ordered, SWEPT_PER_STEP):
+        async for name in paced(list(state.queues.by_name), SWEPT_PER_STEP):
             with contextlib.suppress(DistlogError):
                 await self._starts.complete(name)
 

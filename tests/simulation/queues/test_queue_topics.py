@@ -7,6 +7,7 @@ import pytest
 
 from distlog.cluster.queues import capacity, redrive
 from distlog.cluster.queues.outcomes import BEYOND_RETENTION, Action, Outcome
+from distlog.cluster.queues.upkeep import SWEEP_INTERVAL_S
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.errors import DistlogError, StorageFull
 from distlog.records.delays import DELIVER_AT
@@ -161,6 +162,16 @@ async def test_queue_reads_new_partitions_and_a_new_topic(cluster):
     await put(log, "ab")
     assert await take(log, member) == {0: 1, 1: 1}
     assert (len(member.locks), table_of(log).position_count) == (2, 1)
+
+
+@run_by(simulated, ONE)
+async def test_queue_without_workers_counts_a_new_partition(cluster):
+    log = await with_topic(cluster)
+    log.queues.leave(await join(log))
+    await log.admin.add_partitions("jobs", 2)
+    await log.writes.propose_append(TopicPartition("jobs", 1), block(b"added"))
+    await asyncio.sleep(SWEEP_INTERVAL_S + 1)
+    assert [each.waiting_count for each in log.queue_admin.describe("q").partitions] == [0, 1]
 
 
 @run_by(simulated, ONE)
