@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -35,6 +36,8 @@ from distlog.server.kafka.steps.permission import NO_ERROR, cluster_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, controller_code_of
 from distlog.state.commands import RemoveUser, SetUser
 from distlog.state.shards.table import RIGHTS
+
+logger = logging.getLogger("distlog.kafka.users")
 
 
 async def describe_users(
@@ -145,6 +148,14 @@ async def _alter(
         return Code.UNACCEPTABLE_CREDENTIAL, error.problem
     except DistlogError as error:
         return controller_code_of(error), str(error)
+    user = context.log.users.find(name)
+    if user is not None and any(each.mechanism not in mechanisms for each in user.credentials):
+        # Kafka keeps it too, but `distlog user add` creates both credentials unasked.
+        logger.warning(
+            "a user's password for the other SCRAM mechanism still works: change it too, or use "
+            "`distlog user` user=%r",
+            name,
+        )
     return NO_ERROR
 
 

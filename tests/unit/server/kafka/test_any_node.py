@@ -311,3 +311,11 @@ async def test_follower_catches_up_before_it_checks_a_group(node, *, key, versio
     reads.wait = revoke_and_wait
     answer = await node.call(key, version, include_authorized_operations=False, **values)
     assert set(codes_in(answer)) == {Code.GROUP_AUTHORIZATION_FAILED}
+
+
+@run_by(at_follower)
+async def test_password_that_survives_a_change_is_logged(node: Follower, *, caplog) -> None:
+    changes = [{"name": name, **PASSWORD} for name in ("old", "new")]
+    await node.call(Key.ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=(), upsertions=changes)
+    (warning,) = [each for each in caplog.messages if "other SCRAM mechanism" in each]
+    assert warning.endswith("user='old'")
