@@ -95,9 +95,10 @@ class IssuerKeys:
         self.fetch_counts = {FETCHED: 0, FAILED: 0}
         self._fetching: asyncio.Task[None] | None = None
         # The earliest times of the next periodic fetch and of the next fetch for an unknown key, on
-        # the monotonic clock.
+        # the monotonic clock.  The latter is kept by `is_id_known`, so that a wrong signature
+        # delays no key with a new id.
         self._next_fetch_s = float("-inf")
-        self._next_lookup_s = float("-inf")
+        self._next_lookup_s = dict.fromkeys((False, True), float("-inf"))
 
     async def watch(self) -> None:
         """Keep the keys fresh until cancelled."""
@@ -111,17 +112,22 @@ class IssuerKeys:
         """The key set in force, without white space."""
         return "".join(self._document.decode(errors="replace").split())
 
+    @property
+    def is_fetching(self) -> bool:
+        """Whether the issuer's answer is still awaited."""
+        return self._fetching is not None
+
     def find(self, key_id: str | None) -> list[jwt.PyJWK]:
         """Return the keys with this id, or all keys if `key_id` is None."""
         return [key for key in self.keys if key_id in (None, key.key_id)]
 
-    async def look_up(self) -> None:
+    async def look_up(self, *, is_id_known: bool = False) -> None:
         """Fetch the keys because a token has an unknown key, unless that was done recently."""
         now_s = self._clock.monotonic()
         if self._fetching is None:
-            if now_s < self._next_lookup_s:
+            if now_s < self._next_lookup_s[is_id_known]:
                 return
-            self._next_lookup_s = now_s + self._source.lookup_pause_s
+            self._next_lookup_s[is_id_known] = now_s + self._source.lookup_pause_s
         await asyncio.wait([self._begin_fetch()], timeout=WAIT_S)
 
     def _begin_fetch(self) -> asyncio.Task[None]:

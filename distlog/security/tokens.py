@@ -33,6 +33,7 @@ LOGIN_LIFETIME_MAX_S = 30 * 86_400
 RETRY_DELAY_S = 1.0
 SIGNATURES = tuple(name for names in ALGORITHMS.values() for name in names)
 NO_TOKEN = "the token is no signed JSON Web Token"
+NOT_FETCHED = "this node could not fetch the token's key from the issuer yet"
 BAD_SIGNATURE = "the token's signature fits no key of the issuer"
 AUDIENCE_CLAIM = "aud"
 # These claims list their names in one text, with blanks between them (RFC 8693, section 4.2).
@@ -100,8 +101,10 @@ class Tokens:
             return user
         if not self.is_signed(token, header):
             # Some issuers give a new key the id of the old one, or no id.
-            await self.keys.look_up()
+            await self.keys.look_up(is_id_known=True)
             if not self.is_signed(token, header):
+                if self.keys.is_fetching:
+                    raise TokenKeyMissing(problem=NOT_FETCHED, retry_delay_s=RETRY_DELAY_S)
                 raise NotAuthenticated(BAD_SIGNATURE)
         try:
             user = self.holder(header, claims)
@@ -160,8 +163,7 @@ class Tokens:
         made_by_ms = min(asked_at_ms, 1000 * (issued_s + CLOCK_SKEW_MAX_S))
         if keys.count and made_by_ms <= keys.fetched_at_ms:
             raise NotAuthenticated("the issuer does not publish the token's key")
-        problem = "this node could not fetch the token's key from the issuer yet"
-        raise TokenKeyMissing(problem=problem, retry_delay_s=RETRY_DELAY_S)
+        raise TokenKeyMissing(problem=NOT_FETCHED, retry_delay_s=RETRY_DELAY_S)
 
     def is_signed(self, token: str, header: dict[str, Any]) -> bool:
         """Tell whether one of the keys that this node has verifies the signature."""

@@ -199,6 +199,33 @@ async def test_new_key_without_a_new_id_works_at_once(clock, *, members):
 
 
 @run_by(on_virtual_time)
+async def test_slow_issuer_gets_no_new_key_refused(clock):
+    new = ECKey.generate_key("P-256", {"kid": KEY.kid})
+    tokens = tokens_of(clock)
+    await tokens.check(signed())
+    await pass_time(LOOKUP_PAUSE_S)
+    answer = asyncio.get_running_loop().create_future()
+    tokens.keys._worker = SimpleNamespace(submit=lambda _: answer)
+    with pytest.raises(TokenKeyMissing):
+        await tokens.check(signed(new))
+    answer.set_result(key_set(new))
+    assert (await tokens.check(signed(new))).name == "oidc:alice"
+
+
+@run_by(on_virtual_time)
+async def test_wrong_signature_delays_no_key_with_a_new_id(clock):
+    issuer = Published(KEY)
+    tokens = tokens_of(clock, issuer)
+    await tokens.check(signed())
+    await pass_time(LOOKUP_PAUSE_S)
+    with pytest.raises(NotAuthenticated):
+        await tokens.check(signed(ECKey.generate_key("P-256", {"kid": KEY.kid})))
+    new = ECKey.generate_key(auto_kid=True)
+    issuer.keys = (KEY, new)
+    assert (await tokens.check(signed(new))).name == "oidc:alice"
+
+
+@run_by(on_virtual_time)
 async def test_forged_key_ids_cause_one_fetch_a_minute_and_refuse_no_new_key(clock):
     issuer = Published(KEY)
     new = ECKey.generate_key(auto_kid=True)
