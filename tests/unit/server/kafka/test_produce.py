@@ -21,6 +21,7 @@ from tests.support.kafka_server import Serving, serve, until
 from tests.support.running import run_by
 
 BATCH = kafka_batch([b"a", b"b"])
+YEAR_2200_MS = 7_258_118_400_000
 HOUR_MS = 3_600_000
 
 
@@ -41,7 +42,8 @@ def changed(position: int, value: int) -> bytes:
         (kafka_batch([b"x" * 5000]), Code.MESSAGE_TOO_LARGE, "limit is 2000"),
         (kafka_batch([b"x" * 9000] * 9, codec=GZIP), Code.MESSAGE_TOO_LARGE, "unpacked"),
         (
-            kafka_batch([b"x"], SystemClock().wall_ms() + 2 * HOUR_MS),
+            # A fixed time, because the test can run hours after its collection.
+            kafka_batch([b"x"], YEAR_2200_MS),
             Code.INVALID_TIMESTAMP,
             "set the clock",
         ),
