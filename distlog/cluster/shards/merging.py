@@ -13,6 +13,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from distlog.base.levels import FENCING_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.shards.registration import RegistrationRequest
 from distlog.cluster.shards.schema_uploads import SchemaUploads
@@ -133,6 +134,20 @@ class WaitingGroup:
         if is_backup_name(own.cluster_id) or is_backup_name(known.cluster_id):
             return own.epoch != known.epoch
         return own.cluster_id != known.cluster_id
+
+    def lacks_safe_ends(self, state: State) -> bool:
+        """Tell whether the group went back to before its first no-op record, as to disks of 0.5.0.
+
+        It may have used offsets again since, and cannot know which ones.  A restored group has
+        taken no records.
+        """
+        if not self.registrant.is_new or self.request.safe_ends is not None:
+            return False
+        own = self.copy.shards.get(self.number)
+        log = state.shards.metadata_logs.get(self.number)
+        if own is None or log is None or is_backup_name(own.cluster_id):
+            return False
+        return state.level >= FENCING_LEVEL and self.registrant.applied < log.truncated
 
     def has_lost_metadata(self, state: State) -> bool:
         """Tell whether the group has applied metadata records that shard 0 no longer knows of."""

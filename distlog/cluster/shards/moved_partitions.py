@@ -62,6 +62,7 @@ class MovedPartitions:
             if any(each.controller_epoch > own.controller_epoch for each in self._views):
                 self._diverged.add(CONTROLLER)
         self._has_divergence = bool(self._diverged) or _hides_replacement(state, groups)
+        self._without_safe_ends = {each.number for each in groups if each.lacks_safe_ends(state)}
         # The new rows of the ownership table.
         self._rows: dict[int, Ownership] = {}
         # By shard: the partitions whose parked copies it serves, and those that it starts empty.
@@ -168,7 +169,7 @@ class MovedPartitions:
         elif shard == row.shard and not may_differ:
             # The rules for partitions that have never moved apply.
             return
-        must_rewind = may_differ or shard in self._diverged
+        must_rewind = may_differ or shard in self._diverged | self._without_safe_ends
         self.ends[shard][partition_id] = copy.start_offset if must_rewind else copy.safe_end
 
     def _handed_to(self, shard: int, row: Ownership) -> Ownership:

@@ -264,7 +264,7 @@ def _registrant(
     registrant = group.registrant
     if group.request.safe_ends is not None:
         registrant = replace(registrant, ends=group.request.safe_ends)
-    if group.has_other_history(state):
+    if group.has_other_history(state) or group.lacks_safe_ends(state):
         # Any committed offset may count other records than the group has.
         registrant = replace(registrant, ends=group.request.starts)
     # An image deletes no progress, so the group would keep that of a queue whose deletion it lacks.

@@ -42,6 +42,7 @@ from tests.simulation.shards.recoveries import (
     states,
     write,
 )
+from tests.support.released import RELEASES
 from tests.support.running import run_by
 from tests.support.simulated_client import Connections, client_of
 from tests.support.simulated_shards import sharded
@@ -448,3 +449,29 @@ async def test_client_of_a_fenced_shard_gets_one_remedy(shards):
         with pytest.raises(ShardUnavailable, match=r"available \(shard 1 was rolled") as raised:
             await client.produce("orders", b"c")
     assert "network" not in str(raised.value)
+
+
+@run_by(sharded, 0, node_count=1)
+async def test_group_skips_nothing_after_a_rollback_to_disks_without_fencing(shards):
+    await shards.create().start()
+    (machine,) = shards.create().machines.values()
+    machine.release = RELEASES["0.5.0"]
+    await shards[1].start()
+    await shards.ready()
+    await write(shards, "t", b"kept")
+    saved = snapshot(shards[1])
+    await machine.stop()
+    machine.release = None
+    await machine.start()
+    await write(shards, "t", b"lost", b"lost")
+    assert len(await read(shards, "t", group="g")) == 3
+    await asyncio.sleep(NOTICE_S)
+    async with client_of(shards[0]) as client:
+        await client.produce("t", b"lost")
+        shards.cut(0, 1)
+        await roll_back(shards[1], saved)
+        assert await client.produce("t", b"new") == 1
+    shards.heal()
+    await recover(shards[1])
+    await replace(shards, 1)
+    assert await read(shards, "t", group="g") == [b"kept", b"new"]

@@ -81,7 +81,7 @@ ABLATIONS = {
     ),
     "ends at the last no-op": (
         f"{SHARDS}.registration._safe_ends",
-        nothing,
+        lambda state: {each.partition_id: each.log.next_offset for each in state.partitions()},
         [("serve_after_rollback", 1)],
         SKIPS,
     ),
