@@ -21,7 +21,7 @@ from benchmarks.harness.figures import Figure, number, table, with_range
 from benchmarks.harness.pages import write_table
 from benchmarks.harness.peer_clusters import etcd_cluster, missing_peers
 from benchmarks.harness.peer_loads import EtcdRecords, in_own_process, produce_ms, tail_ms
-from benchmarks.harness.processes import busy_percent
+from benchmarks.harness.processes import OtherLoad
 from benchmarks.harness.program import Bench, method_of, parser_of
 from benchmarks.harness.releases import Version
 from benchmarks.harness.rest import wait_for_rest
@@ -150,11 +150,11 @@ def main() -> None:
     parser.add_argument("--release", metavar="COMMIT", help="also measure distlog at this commit")
     parser.set_defaults(runs=3)
     options = parser.parse_args()
-    busy = busy_percent(0.1 if options.quick else 1)
+    other_load = OtherLoad(is_quick=options.quick)
     with tempfile.TemporaryDirectory(prefix="distlog-bench-", dir=options.directory) as directory:
         bench = Bench(Path(directory), "quick" if options.quick else "normal", options.runs)
         runs = measure(bench, options.release)
-    method = method_of(bench.runs, busy)
+    method = method_of(bench.runs, other_load)
     print(f"{method}\n\n{table(figures_of(runs))}")
     if options.write and not options.quick:
         write(runs, method)

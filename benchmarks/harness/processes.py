@@ -10,6 +10,7 @@ from pathlib import Path
 # Columns of the first line of /proc/stat.
 IDLE = 3
 WAITING_FOR_DISK = 4
+STOLEN = 7
 # The time in this column and the later ones is also counted in earlier columns.
 GUEST = 8
 
@@ -32,12 +33,33 @@ def resident_mb(pid: int) -> float:
     return memory_size(pid, "RssAnon", "RssShmem") / 1e6
 
 
+class OtherLoad:
+    """What competes with a run that begins now: other programs, and a virtual machine's host."""
+
+    def __init__(self, *, is_quick: bool) -> None:
+        self._busy_percent = busy_percent(0.1 if is_quick else 1)
+        self._began = _ticks()
+
+    def describe(self) -> str:
+        """Describe the load up to now.  A host that was quiet at first can get busy later."""
+        spent = _ticks_since(self._began)
+        wanted = sum(spent) - spent[IDLE] - spent[WAITING_FOR_DISK]
+        return (
+            f"Other programs used {self._busy_percent:.0f} % of the processors, "
+            f"and the host withheld {100 * spent[STOLEN] / max(1, wanted):.0f} % of the CPU time."
+        )
+
+
 def busy_percent(seconds: float) -> float:
     """Wait, and return the share of all processors that this machine or its host used meanwhile."""
     before = _ticks()
     time.sleep(seconds)
-    spent = [after - each for after, each in zip(_ticks(), before, strict=True)]
+    spent = _ticks_since(before)
     return 100 * (1 - (spent[IDLE] + spent[WAITING_FOR_DISK]) / max(1, sum(spent)))
+
+
+def _ticks_since(before: list[int]) -> list[int]:
+    return [after - each for after, each in zip(_ticks(), before, strict=True)]
 
 
 def _ticks() -> list[int]:

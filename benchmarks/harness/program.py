@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from benchmarks.harness.cluster import BenchCluster, running_cluster
 from benchmarks.harness.figures import Figure, table
-from benchmarks.harness.processes import busy_percent, machine
+from benchmarks.harness.processes import OtherLoad, machine
 from distlog import __version__
 
 Size = TypeVar("Size")
@@ -77,7 +77,7 @@ def run(
         scale = "full"
     else:
         scale = "normal"
-    busy = busy_percent(0.1 if options.quick else 1)
+    other_load = OtherLoad(is_quick=options.quick)
     figures: list[Figure] = []
     with (
         tempfile.TemporaryDirectory(prefix="distlog-bench-", dir=options.directory) as directory,
@@ -86,7 +86,7 @@ def run(
         for name in options.only or sections:
             print(f"measuring {name}", file=sys.stderr, flush=True)
             figures += sections[name](bench)
-    method = method_of(bench.runs, busy)
+    method = method_of(bench.runs, other_load)
     print(f"{method}\n\n{table(figures)}")
     if write is not None and options.write and not (options.only or options.quick):
         write(figures, method)
@@ -117,8 +117,8 @@ def parser_of(
     return parser
 
 
-def method_of(runs: int, busy: float) -> str:
-    """Describe a run.  busy: the percentage of the processors that was in use before it."""
+def method_of(runs: int, other_load: OtherLoad) -> str:
+    """Describe a run that has just ended."""
     summary = "One run" if runs == 1 else f"Medians of {runs} runs"
     method = f"{summary} on {machine()}, distlog {__version__}, {time.strftime('%Y-%m-%d')}."
-    return f"{method} Other programs used {busy:.0f} % of the processors."
+    return f"{method} {other_load.describe()}"

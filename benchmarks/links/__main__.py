@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from benchmarks.harness.figures import Figure, markdown, number, table, with_range
 from benchmarks.harness.pages import ROOT, write_table
-from benchmarks.harness.processes import busy_percent
+from benchmarks.harness.processes import OtherLoad
 from benchmarks.harness.program import method_of, parser_of
 from benchmarks.links.systems import Delays, Systems
 from benchmarks.usual.clients import JavaProducer
@@ -203,7 +203,7 @@ def main() -> None:
         # The mounts of a namespace end with its processes, even after a kill.
         os.environ[IN_NAMESPACE] = "1"
         os.execvp("unshare", ["unshare", "--mount", sys.executable, *sys.orig_argv[1:]])
-    busy = busy_percent(0.1 if options.quick else 1)
+    other_load = OtherLoad(is_quick=options.quick)
     with (
         tempfile.TemporaryDirectory(prefix="distlog-bench-", dir=options.directory) as directory,
         Systems(Path(directory).resolve()) as systems,
@@ -211,7 +211,7 @@ def main() -> None:
         comparison = LinkComparison(options, Path(directory), systems)
         comparison.start()
         turn_count = comparison.measure()
-    method = f"{method_of(turn_count, busy)} Each load writes for {options.seconds:g} s."
+    method = f"{method_of(turn_count, other_load)} Each load writes for {options.seconds:g} s."
     headings = ["", *SYSTEMS]
     rows = [comparison.cells(row, SYSTEMS) for row in comparison.rows]
     targets = table([comparison.figure(row) for row in comparison.rows])

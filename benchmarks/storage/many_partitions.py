@@ -20,7 +20,7 @@ from pathlib import Path
 
 from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster, until
 from benchmarks.harness.figures import Figure, table
-from benchmarks.harness.processes import busy_percent
+from benchmarks.harness.processes import OtherLoad
 from benchmarks.harness.program import Bench, method_of, parser_of
 from benchmarks.harness.releases import Version
 from distlog.client import Client
@@ -177,14 +177,14 @@ def main() -> None:
     parser.add_argument("--partitions", nargs="+", type=int, default=[1000, 10_000])
     parser.set_defaults(runs=3)
     options = parser.parse_args()
-    busy = busy_percent(0.1 if options.quick else 1)
+    other_load = OtherLoad(is_quick=options.quick)
     with tempfile.TemporaryDirectory(prefix="distlog-bench-", dir=options.directory) as directory:
         bench = Bench(Path(directory), "quick" if options.quick else "normal", options.runs)
         version = Version(bench.directory, options.release)
         counts = bench.size([4, 40], options.partitions)
-        print(method_of(bench.runs, busy), flush=True)
         for section in options.only or SECTIONS:
-            print(f"\n{table(figures_of(bench, version, section, counts))}", flush=True)
+            print(f"{table(figures_of(bench, version, section, counts))}\n", flush=True)
+    print(method_of(bench.runs, other_load))
 
 
 if __name__ == "__main__":

@@ -38,7 +38,7 @@ from pathlib import Path
 
 from benchmarks.harness.figures import number
 from benchmarks.harness.peer_clusters import kafka_cluster, missing_peers
-from benchmarks.harness.processes import busy_percent
+from benchmarks.harness.processes import OtherLoad
 from benchmarks.harness.program import method_of, parser_of
 from benchmarks.harness.rest import wait_for_rest
 from benchmarks.usual.clients import DRAIN_S, TOOLS, JavaProducer
@@ -217,22 +217,22 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Measure, print the tables, and end with an error if a load has no result."""
     options = parse(arguments)
-    busy = busy_percent(0.1 if options.quick else 1)
+    other_load = OtherLoad(is_quick=options.quick)
     with (
         tempfile.TemporaryDirectory(prefix="distlog-bench-", dir=options.directory) as directory,
         Comparison(options, Path(directory)) as comparison,
     ):
         comparison.start()
         results = comparison.results
-        method = (
-            f"{method_of(options.runs, busy)} Each load writes for {options.seconds:g} s, and "
-            f"reads for {number(options.seconds * READ_SHARE)} s. Parentheses give the range of "
-            "the runs."
-        )
         try:
             comparison.warm_up()
             comparison.measure()
         finally:
+            method = (
+                f"{method_of(options.runs, other_load)} Each load writes for "
+                f"{options.seconds:g} s, and reads for {number(options.seconds * READ_SHARE)} s. "
+                "Parentheses give the range of the runs."
+            )
             print(f"{method}\n\n{results.comparison()}", flush=True)
         if options.write and DISTLOG in options.systems and not (options.only or options.quick):
             results.write(method, is_full=options.full)

@@ -15,6 +15,7 @@ from typing import cast
 import pytest
 
 from benchmarks.client import speed
+from benchmarks.harness import processes
 from benchmarks.harness.figures import Figure, number, table
 from benchmarks.harness.pages import PAGE, PLOT, ROOT, write_plot, write_table
 from benchmarks.harness.program import Bench, run
@@ -106,6 +107,19 @@ def test_write_replaces_table_and_headline(tmp_path: Path) -> None:
     with pytest.raises(SystemExit, match="lacks the lines"):
         write_table("operations", "", [], [], tmp_path)
     assert page.read_text() == MARKED.format(written)
+
+
+def test_method_names_a_host_that_gets_busy_during_the_run(monkeypatch, capsys):
+    # user, nice, system, idle, iowait, irq, softirq, steal
+    ticks = [0] * 8
+    monkeypatch.setattr(processes, "_ticks", ticks.copy)
+
+    def section(_bench):
+        ticks[:] = [50, 0, 25, 80, 20, 0, 0, 25]
+        return [Figure("a", "us", [1.0])]
+
+    run(None, {"one": section}, ["--quick"])
+    assert "the host withheld 25 % of the CPU time" in capsys.readouterr().out
 
 
 def test_readme_repeats_figures_of_the_manual() -> None:
