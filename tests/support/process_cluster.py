@@ -91,7 +91,8 @@ def random_host() -> str:
 def free_ports(host: str, count: int) -> list[int]:
     """Return free ports of `host`.
 
-    No port is returned twice, because its owner may not be listening yet.
+    No port is returned twice, because its owner may not be listening yet.  Use a `random_host`: on
+    a shared one, a concurrent test may get the port meanwhile.
     """
     given = GIVEN_PORTS.setdefault(host, set())
     sockets: list[socket.socket] = []

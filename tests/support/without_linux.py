@@ -8,7 +8,9 @@ It imitates the documented differences, and cannot replace a test on a Mac.
 import ctypes
 import errno
 import fcntl
+import itertools
 import os
+import random
 import resource
 import select
 import socket
@@ -33,6 +35,9 @@ real_bind = socket.socket.bind
 real_get = resource.getrlimit
 real_set = resource.setrlimit
 bound = weakref.WeakSet()
+# The fixtures cannot reserve their ports here.  Linux picks no port above 60999, so it never gives
+# one of these to a concurrent test.
+ports = itertools.count(random.SystemRandom().randrange(61_000, 65_000))
 
 
 def symbol(library, name):
@@ -57,6 +62,8 @@ def pair(family=None, kind=socket.SOCK_STREAM, protocol=0):
 
 def bind(self, address):
     """Refuse the address of another socket of this process, in spite of SO_REUSEADDR."""
+    if address == ("127.0.0.1", 0):
+        address = ("127.0.0.1", next(ports))
     if any(each.fileno() >= 0 and each.getsockname() == address for each in bound):
         raise OSError(errno.EADDRINUSE, "Address already in use")
     real_bind(self, address)

@@ -44,6 +44,7 @@ def test_ports_are_free_for_the_nodes(distlog_cluster):
     distlog_cluster.kill("n1")
     host, port = distlog_cluster.address.split(",")[0].split(":")
     socket.create_server((host, int(port))).close()
+    assert int(port) >= 61_000, "Linux cannot give it to a concurrent test"
 
 def test_embedded(tmp_path):
     for offset in range(2):

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, TopicPartition
 from distlog.client import Client
 from tests.support.console import Api
 from tests.support.kafka_clients import TIMEOUT_S
-from tests.support.process_cluster import NODE_IDS, free_ports, until
+from tests.support.process_cluster import NODE_IDS, free_ports, random_host, until
 from tests.support.prometheus import get
 from tests.support.s3_double import S3Double, refusal
 from tests.support.stores import KEYS, new_store_url, s3_url, store_at
@@ -106,8 +106,9 @@ async def test_history_outlives_the_local_files_and_the_cluster(
 
 
 def test_runbook_saves_lost_history(make_cluster, store_url, tmp_path):
-    (port,) = free_ports("127.0.0.1", 1)
-    monitoring = f"127.0.0.1:{port}"
+    host = random_host()
+    (port,) = free_ports(host, 1)
+    monitoring = f"{host}:{port}"
     cluster = make_cluster(["n1"], "--object-store", store_url, "--http-listen", monitoring, *QUICK)
     node = cluster["n1"]
     store = store_at(store_url)

@@ -24,7 +24,6 @@ import pytest
 from aiokafka.record.memory_records import MemoryRecords
 from confluent_kafka import Producer
 
-from benchmarks.harness.cluster import free_ports
 from distlog import SyncClient
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.cli.main import main
@@ -34,7 +33,7 @@ from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.scenarios import fetching, listing
 from tests.compat.kafka_parity.wire import decoded, encoded
 from tests.support.kafka_clients import TIMEOUT_S
-from tests.support.process_cluster import until
+from tests.support.process_cluster import free_ports, random_host, until
 
 COMPACT = {"cleanup.policy": "compact", "max.compaction.lag.ms": "1"}
 # The settings that move the records of each topic.
@@ -70,7 +69,7 @@ class Topic:
     name: str
     cluster: Cluster
     client: SyncClient
-    http_port: int
+    console: str
     written: list[Written]
 
     def high_watermark(self, partition: int) -> int:
@@ -115,7 +114,7 @@ class Topic:
 
     def http(self, path: str, body: object = None) -> str:
         data = body and json.dumps(body).encode()
-        url = f"http://127.0.0.1:{self.http_port}/v1/{path}"
+        url = f"http://{self.console}/v1/{path}"
         request = urllib.request.Request(url, data, {"Content-Type": "application/json"})
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
             return response.read().decode()
@@ -208,14 +207,16 @@ def write(topic: Topic, producers: list[Producer]) -> None:
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Topic]]:
-    (port,) = free_ports(1)
+    host = random_host()
+    (port,) = free_ports(host, 1)
+    console = f"{host}:{port}"
     store = str(tmp_path_factory.mktemp("store"))
-    settings = {"console_listen": f"127.0.0.1:{port}", "retention_interval_s": 0.1}
+    settings = {"console_listen": console, "retention_interval_s": 0.1}
     with (
         contextlib.closing(Cluster(1, object_store=store, **settings)) as cluster,
         SyncClient(cluster.address) as client,
     ):
-        topics = {name: Topic(name, cluster, client, port, []) for name in MOVES}
+        topics = {name: Topic(name, cluster, client, console, []) for name in MOVES}
         for name in topics:
             client.create_topic(
                 name, partition_count=len(PARTITIONS), configs={"segment.bytes": 4096}

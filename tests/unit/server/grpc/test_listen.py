@@ -46,11 +46,14 @@ async def test_address_in_use_error_names_flag(server: Serving) -> None:
 
 
 async def test_one_of_concurrent_nodes_gets_port() -> None:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    listeners = [listener(host, port, insecure=True) for host in ("127.0.0.1", "0.0.0.0") * 3]
-    outcomes = await asyncio.gather(*(each.start() for each in listeners), return_exceptions=True)
+    # Keeps concurrent tests from the port, on every host.
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("0.0.0.0", 0))
+        port = reserved.getsockname()[1]
+        listeners = [listener(host, port, insecure=True) for host in ("127.0.0.1", "0.0.0.0") * 3]
+        starts = (each.start() for each in listeners)
+        outcomes = await asyncio.gather(*starts, return_exceptions=True)
     assert outcomes.count(port) == 1
     refusals = [each for each in outcomes if isinstance(each, errors.AddressUnavailable)]
     assert len(refusals) == len(listeners) - 1
