@@ -16,6 +16,8 @@ BEARER = "Bearer "
 TOKEN_SIZE_MAX = 16 << 10
 # A JSON Web Token: header, claims and signature.
 TOKEN = re.compile(r"[\w=-]+\.[\w=-]+\.[\w=-]*", re.ASCII)
+# Every version refuses an expired token with these words, and clients look for them.
+EXPIRED = "has expired"
 
 
 def login_metadata(user: str, password: str) -> tuple[tuple[str, str], ...]:

@@ -15,7 +15,7 @@ from typing import Any
 
 import jwt
 
-from distlog.api.login import TOKEN, TOKEN_SIZE_MAX
+from distlog.api.login import EXPIRED, TOKEN, TOKEN_SIZE_MAX
 from distlog.base.display import names_text
 from distlog.base.runtime import Clock
 from distlog.errors import NotAuthenticated, TokenKeyMissing
@@ -197,7 +197,7 @@ class Tokens:
         latest_s = now_ms // 1000 + LOGIN_LIFETIME_MAX_S
         expires_ms = int(1000 * max(0, min(expires_s, latest_s)))
         if expires_ms <= now_ms:
-            raise NotAuthenticated(f"the token of {subject} has expired")
+            raise NotAuthenticated(f"the token of {subject} {EXPIRED}")
         if (_time_of(claims, "nbf") or 0) > now_ms / 1000 + CLOCK_SKEW_MAX_S:
             raise NotAuthenticated(f"the token of {subject} is not valid yet: check the clocks")
         groups = (TOKEN_GROUP + each for each in _names_in(claims, settings.groups_claim))

@@ -404,7 +404,7 @@ class Connections:
         if not login or failure.code() is not grpc.StatusCode.UNAUTHENTICATED:
             return
         refusal = read_error(failure, "")
-        if type(refusal) is NotAuthenticated and self.login.replace_refused(login):
+        if type(refusal) is NotAuthenticated and self.login.replace_refused(login, refusal.problem):
             status = status_of(LoginExpired(refusal.problem))
             failure.trailing_metadata()[DETAILS_KEY] = status.details
 

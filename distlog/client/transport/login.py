@@ -21,7 +21,14 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
-from distlog.api.login import TOKEN, TOKEN_SIZE_MAX, login_metadata, token_metadata
+from distlog.api.login import (
+    EXPIRED,
+    TOKEN,
+    TOKEN_SIZE_MAX,
+    login_metadata,
+    token_metadata,
+    told_token,
+)
 from distlog.base.texts import decode_text
 from distlog.client.arguments import check_texts, check_type
 from distlog.client.forks import FORKS
@@ -40,6 +47,9 @@ RENEWAL_PAUSE_S = 0.2
 RETRY_PAUSE_S = 1.0
 # The client replaces a refused token at most this often.  Refusals in between are final.
 REPLACEMENT_PAUSE_S = 30.0
+# A function may cache its token until the expiry, by a clock that differs from the node's.
+# So for this long before and after the expiry, the refusal of an expired token is never final.
+EXPIRY_SKEW_MAX_S = 10.0
 # How long a call waits for the token function while the last token is still valid.
 WAIT_S = 0.2
 # How long a call waits for the token function without a valid token.
@@ -68,7 +78,7 @@ class Login:
     async def renew(self) -> None:
         """Update `metadata` if a renewal is due.  Raises NotAuthenticated."""
 
-    def replace_refused(self, _refused: Metadata) -> bool:
+    def replace_refused(self, _refused: Metadata, _problem: str) -> bool:
         """Note that a node has refused this `metadata`.  Tell whether a retry gets a new login."""
         return False
 
@@ -148,7 +158,10 @@ class TokenSource(Login):
             error = LoginExpired if self.metadata else NotAuthenticated
             raise error(f"the token function failed: {self._problem}")
 
-    def replace_refused(self, refused: Metadata) -> bool:
+    def replace_refused(self, refused: Metadata, problem: str) -> bool:
+        if EXPIRED in problem and _expires_about_now(told_token(refused) or ""):
+            # Such a token has little time left, so its renewal is due soon.
+            return True
         with self._own_lock():
             now_s = time.time()
             if now_s >= self._may_replace_at_s:
@@ -284,6 +297,10 @@ def seconds_left(token: str, now_s: float) -> float:
         return max(0.0, float(claims["exp"]) - max(now_s, float(claims.get("iat", 0))))
     except (ValueError, TypeError, LookupError, OverflowError, RecursionError):
         return 0.0
+
+
+def _expires_about_now(token: str) -> bool:
+    return 0 < seconds_left(token, time.time() - EXPIRY_SKEW_MAX_S) <= 2 * EXPIRY_SKEW_MAX_S
 
 
 async def _result(awaitable: Awaitable[str]) -> str:

@@ -285,6 +285,29 @@ async def test_refusal_of_the_replacement_is_final(ports: Ports, *, use):
     assert len(calls) == 2
 
 
+@pytest.mark.parametrize("use", [write_by_producer, read_and_write, work_and_write])
+@run_by(run)
+async def test_function_may_cache_its_token_until_the_expiry(ports: Ports, *, use):
+    ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+    await ports.node.append(b"first")
+    expires_s = int(time.time())
+    ports.clock.now_ms = 1000 * expires_s
+    cached = [signed(exp=expires_s)] * 3
+    async with ports.client(
+        token=lambda: cached.pop() if cached else signed(exp=expires_s + 3600)
+    ) as client:
+        await use(client)
+    assert ports.node.high_watermark() == 2
+
+
+@run_by(run)
+async def test_refusal_of_a_long_expired_token_is_final(ports: Ports):
+    ports.clock.now_ms = int(1000 * time.time())
+    async with ports.client(token=lambda: signed(exp=int(time.time()) - 60)) as client:
+        with pytest.raises(NotAuthenticated, match=r"login refused: .*has expired"):
+            await client.produce(b"x")
+
+
 @run_by(run)
 async def test_denial_names_the_groups_of_the_token(ports: Ports):
     for groups, words in ((["/team"], "groups 'oidc-group:/team'$"), ([], "has no groups")):
