@@ -9,7 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from distlog.errors import DistlogError, NoLeader, OutcomeUnknown, ShardUnavailable, Unreachable
+from distlog.errors import (
+    DistlogError,
+    LoginExpired,
+    NoLeader,
+    OutcomeUnknown,
+    ShardUnavailable,
+    TokenKeyMissing,
+    Unreachable,
+)
 
 logger = logging.getLogger("distlog.client.waiting")
 
@@ -50,7 +58,11 @@ class Waiting:
         if self._has_warned or now - self._began_at < SILENCE_MAX_S:
             return
         self._has_warned = True
-        if isinstance(error, NoLeader) and not isinstance(error, ShardUnavailable):
+        if isinstance(error, TokenKeyMissing | LoginExpired):
+            logger.warning(
+                "calls wait for a login: check the token and its issuer problem=%s", error.problem
+            )
+        elif isinstance(error, NoLeader) and not isinstance(error, ShardUnavailable):
             logger.warning(
                 "calls wait for a leader, which needs a majority of the nodes: start those that "
                 "are down, or check `distlog cluster status` problem=%s%s",

@@ -10,7 +10,14 @@ import pytest
 import distlog
 from distlog.client import Client
 from distlog.client.transport import waiting
-from distlog.errors import NoLeader, OutcomeUnknown, TopicNotFound, Unreachable
+from distlog.errors import (
+    LoginExpired,
+    NoLeader,
+    OutcomeUnknown,
+    TokenKeyMissing,
+    TopicNotFound,
+    Unreachable,
+)
 from tests.support.fake_cluster import FakeCluster
 
 
@@ -42,6 +49,13 @@ async def test_wait_for_majority_is_logged_once(caplog: pytest.LogCaptureFixture
         assert {type(error) for error in errors} == {NoLeader}
         (said,) = caplog.messages
         assert said.startswith("calls wait for a leader, which needs a majority of the nodes")
+
+
+@pytest.mark.parametrize("error", [TokenKeyMissing("why", 1), LoginExpired("why")])
+async def test_wait_for_login_names_the_issuer(error, caplog: pytest.LogCaptureFixture) -> None:
+    waiting.Waiting().failed(error)
+    (said,) = caplog.messages
+    assert said == "calls wait for a login: check the token and its issuer problem=why"
 
 
 async def test_wait_callback_replaces_logging(caplog: pytest.LogCaptureFixture) -> None:
