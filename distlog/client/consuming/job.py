@@ -235,6 +235,8 @@ class Outcome(NamedTuple):
     outlasts_lock: bool = False
     # With `outlasts_lock`: also wait if this worker itself has the job again.
     is_lock_over: bool = False
+    # For a retry: the attempt that has failed, so that a repeated outcome counts only once.
+    delivery_count: int = 0
 
 
 ACCEPTED = Outcome(ACCEPT)

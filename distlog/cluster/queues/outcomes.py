@@ -58,6 +58,8 @@ class Outcome(NamedTuple):
     delay_ms: int = 0
     # The reason to write into the record's dead letter, if the record gets one.
     reason: str = ""
+    # For RETRY: the number of the delivery that has failed; 0 if the member does not say.
+    delivery_count: int = 0
 
 
 class Outcomes:
@@ -96,7 +98,7 @@ class Outcomes:
             each: self._running.dispatcher(member.queue, queue, each) for each in partition_ids
         }
         for outcome in outcomes:
-            partition_id, offset, action, _, _ = outcome
+            partition_id, offset, action, _, _, _ = outcome
             dispatcher = dispatchers[partition_id]
             lock = None if dispatcher is None else dispatcher.locks.get(offset)
             is_counted = lock is not None and lock.member is member
@@ -183,8 +185,11 @@ class Outcomes:
         pending = []
         counts = self._settling.counts
         now_ms = self._clock.wall_ms()
-        for dispatcher, old, (_, offset, action, delay_ms, reason) in ended:
+        for dispatcher, old, (_, offset, action, delay_ms, reason, failed_count) in ended:
             count = min(old.delivery_count + 1, 0xFFFF)
+            if 0 < failed_count <= old.delivery_count:
+                # The member has missed the confirmation of this outcome, and has resumed the lock.
+                count = old.delivery_count
             has_failed = action is Action.REJECT or count >= queue.settings.delivery_count_max
             if delay_ms and not has_failed:
                 left_ms = _retention_left_ms(dispatcher.partition, offset, now_ms)

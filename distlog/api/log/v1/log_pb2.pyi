@@ -1968,20 +1968,22 @@ class JobIds(_message.Message):
     def __init__(self, partition_id: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class JobOutcomes(_message.Message):
-    __slots__ = ("jobs", "action", "delay_ms", "reason", "outlasts_lock", "is_lock_over")
+    __slots__ = ("jobs", "action", "delay_ms", "reason", "outlasts_lock", "is_lock_over", "delivery_count")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     ACTION_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     OUTLASTS_LOCK_FIELD_NUMBER: _ClassVar[int]
     IS_LOCK_OVER_FIELD_NUMBER: _ClassVar[int]
+    DELIVERY_COUNT_FIELD_NUMBER: _ClassVar[int]
     jobs: JobIds
     action: JobAction
     delay_ms: int
     reason: str
     outlasts_lock: bool
     is_lock_over: bool
-    def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., outlasts_lock: _Optional[bool] = ..., is_lock_over: _Optional[bool] = ...) -> None: ...
+    delivery_count: int
+    def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., outlasts_lock: _Optional[bool] = ..., is_lock_over: _Optional[bool] = ..., delivery_count: _Optional[int] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
     __slots__ = ("jobs", "confirmation", "is_empty", "has_jobs", "shards")

@@ -12,11 +12,13 @@ from typing import Any
 import pytest
 
 from distlog import NULL, Client, Job, SyncClient
+from distlog.client.consuming.queue_session import QueueSession
 from distlog.errors import (
     GroupProtocolMismatch,
     InvalidRequest,
     JobLockLost,
     TopicNotFound,
+    Unreachable,
     UpgradeNeeded,
 )
 from distlog.testing import Cluster
@@ -77,6 +79,28 @@ async def test_async_handler_is_retried(topic: str, distlog: Cluster) -> None:
         jobs = client.queue(topic, group=topic, retry_delay_s=0, until_empty=True)
         await jobs.run(handle)
     assert jobs.confirmed_count == 3
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_lost_confirmation_spends_no_attempt(
+    log: SyncClient, topic: str, monkeypatch, ordered: bool
+) -> None:
+    confirmed = QueueSession._confirmed
+    attempts = []
+
+    def break_once(session, stream, message) -> None:
+        if stream.sent[0].outcomes:
+            monkeypatch.setattr(QueueSession, "_confirmed", confirmed)
+            raise Unreachable("the leader", "the stream broke")
+        confirmed(session, stream, message)
+
+    def fail(job: Job) -> None:
+        attempts.append(job.attempt)
+        job.retry(0.001)
+
+    monkeypatch.setattr(QueueSession, "_confirmed", break_once)
+    log.queue(topic, group=topic, attempts=3, ordered=ordered, until_empty=True).run(fail)
+    assert attempts == [1, 2, 3]
 
 
 @also_relayed
