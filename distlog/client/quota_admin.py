@@ -20,7 +20,7 @@ from distlog.client.transport.address_book import Advertiser
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
-from distlog.errors import AnswerInvalid, InvalidRequest
+from distlog.errors import AnswerInvalid, InvalidRequest, NotAuthenticated
 
 # The characters that gRPC allows in metadata.
 CLIENT_ID_TEXT = re.compile(r"[!-~]([ -~]{0,253}[!-~])?")
@@ -135,7 +135,8 @@ class QuotaAdmin:
             )
         except grpc.aio.AioRpcError as failure:
             error = read_error(failure, server.address)
-            if isinstance(error, (*RETRIED, AnswerInvalid)):
+            is_away = isinstance(error, RETRIED) and not isinstance(error, NotAuthenticated)
+            if is_away or isinstance(error, AnswerInvalid):
                 return []
             raise error from None
         return [

@@ -168,8 +168,8 @@ class TokenSource(Login):
                 self._may_replace_at_s = now_s + REPLACEMENT_PAUSE_S
                 self._replaced = refused
                 if refused is self.metadata:
+                    # The token stays in use until there is a new one: other nodes may accept it.
                     self._due_at_s = 0.0
-                    self._expires_at_s = 0.0
             # By identity: if the function returns the same token again, its refusal is final.
             return refused is self._replaced
 

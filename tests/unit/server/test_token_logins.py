@@ -268,6 +268,36 @@ def test_token_of_a_withdrawn_key_is_replaced(use):
     run(story, lambda: key_set(*keys))
 
 
+def test_refused_token_stays_while_its_function_fails():
+    keys = [KEY]
+    tokens = [token(time.time() - NOW_S + 3600)]
+
+    async def publish(ports: Ports, key) -> None:
+        keys[0] = key
+        ports.clock.now_ms += 600_000
+        await ports.tokens.keys._begin_fetch()
+
+    async def story(ports: Ports) -> None:
+        ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+        async with ports.client(token=tokens.pop, timeout_s=5) as client:
+            await client.produce(b"first")
+            await publish(ports, ECKey.generate_key(auto_kid=True))
+            with pytest.raises(NotAuthenticated, match="does not publish"):
+                await client.node_status(ports.node.log.peers.client_address)
+            # From here on, this node stands for the others, which still accept the token.
+            await publish(ports, KEY)
+            assert await client.produce(b"second") == 1
+
+    run(story, lambda: key_set(*keys))
+
+
+@run_by(run)
+async def test_quota_usage_raises_a_refusal(ports: Ports):
+    async with ports.client(token=lambda: token(time.time() - NOW_S + 3600, aud="other")) as client:
+        with pytest.raises(NotAuthenticated, match="audience"):
+            await client.quota_usage()
+
+
 @pytest.mark.parametrize("use", [write_by_producer, read_and_write])
 @run_by(run)
 async def test_refusal_of_the_replacement_is_final(ports: Ports, *, use):
