@@ -18,7 +18,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.api.login import login_metadata
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.cluster.reads.status import SegmentLimits
-from distlog.errors import GroupNotFound, TopicExists
+from distlog.errors import GroupNotFound, QueueNotFound, TopicExists
 from distlog.node.embedded.channel import InProcessContext, Route
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring.monitor import Monitor
@@ -161,6 +161,11 @@ class ServedCluster:
             # A leader that a request has just brought in resets no queue before workers can rejoin.
             await asyncio.sleep(log.queues.rejoin_left_s("queue"))
             log.queues.forget("queue")
+            # Requests may have deleted the idle group, and given its name to a queue.
+            with contextlib.suppress(QueueNotFound):
+                await asyncio.sleep(log.queues.rejoin_left_s(IDLE_GROUP))
+                log.queues.forget(IDLE_GROUP)
+                await log.queue_admin.delete(IDLE_GROUP)
             with contextlib.suppress(GroupNotFound):
                 await log.groups.delete(IDLE_GROUP)
             numbers = range(self.partition_count)
