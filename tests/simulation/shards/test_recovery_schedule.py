@@ -104,7 +104,7 @@ ABLATIONS = {
         INNOCENT,
     ),
     "copies beside a shard": (
-        f"{SHARDS}.contacts.Contacts._is_copy",
+        f"{SHARDS}.contacts.Contacts._is_stale",
         nothing,
         [("start_copy", 1)],
         INNOCENT,
