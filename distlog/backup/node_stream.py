@@ -21,7 +21,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.client.transport.attempts import is_unknown_call, read_error
 from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.routing import Routing
-from distlog.client.transport.streams import write_request
+from distlog.client.transport.streams import read_response, write_request
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
@@ -80,7 +80,7 @@ class NodeCall:
                 await self._call.wait_for_connection()
                 # If the stream has ended, the read tells why.
                 await write_request(self._call, request.SerializeToString())
-                response = await self._call.read()
+                response = await read_response(self._call)
         except TimeoutError:
             raise Unreachable(self.title, f"no answer within {timeout_s:g} s") from None
         except grpc.aio.AioRpcError as failure:

@@ -54,6 +54,24 @@ async def write_request(call: Any, request: bytes) -> bool:
     return True
 
 
+async def read_response(call: Any) -> Any:
+    """Return the next response of a call that streams in both directions, or EOF.
+
+    If such a call fails before its headers arrive, gRPC's `read` can swallow a cancellation of the
+    task, and raise the call's error instead.  The task would then retry, and never end.
+    """
+    task = asyncio.current_task()
+    cancel_count = 0 if task is None else task.cancelling()
+    try:
+        return await call.read()
+    except grpc.aio.AioRpcError:
+        if task is None or task.cancelling() <= cancel_count:
+            raise
+    # At this wait, anyio cancels again, with the message by which it recognises its own timeout.
+    await asyncio.sleep(0)
+    raise asyncio.CancelledError
+
+
 def responses_in(message: log_pb2.ProduceBatchResponse) -> list[log_pb2.ProduceBatchResponse]:
     """Return the responses in a node's message.  Raises DecodeError for a malformed bundle."""
     if not message.bundle:
@@ -184,7 +202,8 @@ class ProduceStream:
         try:
             # After the client ended the stream, the next response may belong to a request that was
             # given up.
-            response = grpc.aio.EOF if self._problem is not None else await self._call.read()
+            has_ended = self._problem is not None
+            response = grpc.aio.EOF if has_ended else await read_response(self._call)
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or task.cancelling():
