@@ -67,8 +67,10 @@ class Story:
         """Return a value in the classes of the version that the nodes run."""
         if (release := self.cluster.machines["n1"].release) is None:
             return value
-        if isinstance(value, Action):
-            return small_limits.coordinator_of(release).Action[value.name]
+        if isinstance(value, Outcome):
+            old = small_limits.coordinator_of(release)
+            action = old.Action[value.action.name]
+            return old.Outcome(value.partition_id, value.offset, action, value.delay_ms)
         return release.translated(value)
 
     async def write(self, topic, jobs):
@@ -128,7 +130,7 @@ class Story:
             self.crashed.update(values)
             return False
         outcomes = [self.outcome(each) for each in taken]
-        sent = [each._replace(action=self.translated(each.action)) for each in outcomes]
+        sent = [self.translated(each) for each in outcomes]
         await log.queues.stored(log.queues.settle(member, sent)[1])
         for value, outcome in zip(values, outcomes, strict=True):
             if outcome.action is Action.ACCEPT:

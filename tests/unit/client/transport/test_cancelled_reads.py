@@ -14,9 +14,12 @@ from distlog.client.transport.streams import ProduceStream, read_response
 class FailingCall:
     """Like a call of grpcio whose status has arrived before its headers."""
 
+    def __init__(self):
+        self.has_failed = asyncio.Event()
+
     async def read(self):
         with contextlib.suppress(asyncio.CancelledError):
-            await asyncio.sleep(0.01)
+            await self.has_failed.wait()
         empty = grpc.aio.Metadata()
         raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, empty, empty)
 
@@ -42,6 +45,8 @@ async def test_clean_up_after_a_cancellation_gets_the_error():
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await asyncio.sleep(0)
+    call = FailingCall()
+    call.has_failed.set()
     with pytest.raises(grpc.aio.AioRpcError):
-        await read_response(FailingCall())
+        await read_response(call)
     task.uncancel()
