@@ -27,7 +27,8 @@ STEP = re.compile(r"^\$ (?P<command>(?:.*\\\n)*.*)\n(?P<output>(?:(?!\$ |```).*\
 VARYING = re.compile(
     r"""
     \b1\d{12}\b | \d{4}-\d\d-\d\dT[\d:.]+  # times
-    | \d+\.\d+\ ?s\b                      # durations
+    | \d+\.\d+s\ \(\d+:\d\d:\d\d\)        # pytest's durations of a minute or more
+    | \d+\.\d+\ ?s\b                      # other durations
     | \d+\.\d\ KiB                        # sizes of Parquet files
     | ^id:\ +\d+ | (?<=lake/orders-)\d+   # ids of topics
     """,
@@ -94,7 +95,7 @@ def check_session(
     if rewrite:
         guide.write_text(page, "utf-8")
     else:
-        assert different == {}
+        assert not different, f"these commands print other output: {different}"
 
 
 def in_terminal(script: str, directory: Path, variables: Mapping[str, str]) -> str:

@@ -44,3 +44,10 @@ def test_other_output_is_noticed() -> None:
     assert is_shown("...\nat 1760000000000\n", "one\ntwo\nat 1790000000123\n")
     assert not is_shown("offset 0\n", "offset 1\n")
     assert not is_shown("", "a warning\n")
+
+
+def test_pytest_may_take_over_a_minute() -> None:
+    shown = "8 passed in 14.12s\n"
+    assert is_shown(shown, "8 passed in 61.50s (0:01:01)\n")
+    assert not is_shown(shown, "7 passed in 61.50s (0:01:01)\n")
+    assert not is_shown(shown, "8 passed, 1 warning in 61.50s (0:01:01)\n")
