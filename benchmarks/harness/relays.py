@@ -28,6 +28,9 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
         # The clients' ends of the open connections.
         self._clients: set[asyncio.StreamWriter] = set()
         self._cut_pids: Collection[int] = ()
+        # The connections that wait for the next search for the ports of these processes.
+        self._unchecked: set[asyncio.StreamWriter] = set()
+        self._search_lock = asyncio.Lock()
 
     def add(self, port: int, target: str) -> None:
         """Pass the connections at a port of HOST on to an address."""
@@ -38,15 +41,26 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
     def cutting(self, pids: Collection[int]) -> Iterator[None]:
         """Reset the present and the new connections of these processes."""
         self._cut_pids = pids
-        self._loop.call_soon_threadsafe(self._cut, self._clients)
+        asyncio.run_coroutine_threadsafe(self._cut(self._clients), self._loop).result()
         try:
             yield
         finally:
             self._cut_pids = ()
 
-    def _cut(self, clients: Collection[asyncio.StreamWriter]) -> None:
-        ports = _ports_of(self._cut_pids)
-        for client in clients:
+    async def _cut(self, clients: Collection[asyncio.StreamWriter]) -> None:
+        """Reset each of these connections that belongs to a process that is cut off.
+
+        A search reads all sockets of the machine, and such a process reconnects many times a
+        second.  So connections share a search, and it runs in a thread.
+        """
+        self._unchecked.update(clients)
+        async with self._search_lock:
+            if self._unchecked.isdisjoint(clients):
+                return
+            checked = self._unchecked
+            self._unchecked = set()
+            ports = await asyncio.to_thread(_ports_of, self._cut_pids)
+        for client in checked:
             if client.get_extra_info("peername")[1] in ports:
                 client.transport.abort()
 
@@ -55,15 +69,22 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
     ) -> None:
         self._clients.add(writer)
         if self._cut_pids:
-            self._cut([writer])
+            await self._cut([writer])
+        # The reader of a reset connection still has the bytes that came during the search.
+        if not writer.is_closing():
+            await self._relay(target, reader, writer)
+        self._clients.remove(writer)
+        writer.close()
+
+    async def _relay(
+        self, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         host, _, port = target.rpartition(":")
         with contextlib.suppress(OSError):
             far_reader, far_writer = await asyncio.open_connection(host, int(port))
             await asyncio.gather(
                 _copy(reader, far_writer, self._delay_s), _copy(far_reader, writer, self._delay_s)
             )
-        self._clients.remove(writer)
-        writer.close()
 
     def __exit__(self, *_: object) -> None:
         asyncio.run_coroutine_threadsafe(self._close(), self._loop).result()
