@@ -129,7 +129,7 @@ class NotAuthenticated(DistlogError):
 
 @dataclass(eq=False)
 class LoginExpired(NotAuthenticated):
-    """The token has expired during the call, or the user's password was set again.
+    """During the call, the token has expired or lost its key, or the password was set again.
 
     Nothing more was read or written. Repeat the call with a new login, as the client does.
     """

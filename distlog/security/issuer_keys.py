@@ -26,6 +26,7 @@ import jwt
 
 from distlog.base.addresses import is_loopback, is_safe_url
 from distlog.base.https import https_context
+from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock, Worker
 from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid
@@ -88,6 +89,10 @@ class IssuerKeys:
         # One entry for each pair of a key and an algorithm.  A change replaces the whole list.
         self.keys: list[jwt.PyJWK] = []
         self.count = 0
+        # The `public_text` of each key.
+        self.published: frozenset[str] = frozenset()
+        # Called when the keys may have changed.
+        self.changed: Listeners[[]] = Listeners()
         # When the last successful fetch began, since the Unix epoch.
         self.fetched_at_ms = 0
         # Why the last fetch failed; "": it succeeded.
@@ -140,16 +145,12 @@ class IssuerKeys:
         try:
             document = await self._worker.submit(source.fetch)
             if document != self._document:
-                self.keys = parse_keys(document)
-                self._document = document
-                self.count = len({key.key_id for key in self.keys})
+                self._replace(parse_keys(document), document)
                 logger.info("loaded the issuer's keys source=%s keys=%d", source.name, self.count)
         except ValueError as error:
             if isinstance(error, NoSigningKey):
                 # The issuer has withdrawn all its keys, perhaps because they were stolen.
-                self.keys = []
-                self._document = b""
-                self.count = 0
+                self._replace([], b"")
             if not self.problem:
                 logger.warning(
                     "cannot fetch the issuer's keys: check the issuer and --oidc-keys source=%s "
@@ -167,6 +168,18 @@ class IssuerKeys:
         self.fetch_counts[FAILED if self.problem else FETCHED] += 1
         pause_s = min(RETRY_S, source.refresh_s) if self.problem else source.refresh_s
         self._next_fetch_s = self._clock.monotonic() + pause_s
+
+    def _replace(self, keys: list[jwt.PyJWK], document: bytes) -> None:
+        self.keys = keys
+        self._document = document
+        self.count = len({key.key_id for key in keys})
+        self.published = frozenset(map(public_text, keys))
+        self.changed.notify()
+
+
+def public_text(key: jwt.PyJWK) -> str:
+    """Return a text that identifies a key.  Its id does not: a new key may get the same one."""
+    return key.Algorithm.to_jwk(key.key)
 
 
 def parse_keys(document: bytes) -> list[jwt.PyJWK]:

@@ -132,13 +132,21 @@ class Logins:
         return [*self._local_users, *(user.name for user in self.users.all())]
 
     def is_current(self, user: User) -> bool:
-        """Tell whether a login still holds.
+        """Tell whether a login still holds: it has not expired, and is not revoked."""
+        if isinstance(user, TokenUser) and self.left_ms(user) <= 0:
+            return False
+        return not self.is_revoked(user)
 
-        A stored user must still exist with the same password.  A token must not have expired.
+    def is_revoked(self, user: User) -> bool:
+        """Tell whether a user is gone or has another password, or a token's key is withdrawn.
+
+        The thief of a key can sign tokens with any name and any expiry.
         """
-        if isinstance(user, TokenUser):
-            return self.left_ms(user) > 0
-        return self._known(user.name) == user
+        if isinstance(user, StoredUser):
+            return self._known(user.name) != user
+        if self.tokens is None or not user.key:
+            return False
+        return user.key not in self.tokens.keys.published
 
     def left_ms(self, user: TokenUser) -> int:
         """Return the time until a token expires."""

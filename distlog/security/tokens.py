@@ -19,7 +19,7 @@ from distlog.api.login import EXPIRED, TOKEN, TOKEN_SIZE_MAX
 from distlog.base.display import names_text
 from distlog.base.runtime import Clock
 from distlog.errors import NotAuthenticated, TokenKeyMissing
-from distlog.security.issuer_keys import ALGORITHMS, IssuerKeys
+from distlog.security.issuer_keys import ALGORITHMS, IssuerKeys, public_text
 from distlog.security.subject import TOKEN_GROUP, TOKEN_SUBJECT, WORDS, is_subject
 from distlog.security.users import TokenUser
 
@@ -91,7 +91,7 @@ class Tokens:
         header, claims = self.read(token)
         if mismatch := self._mismatch(claims):
             # A token for another service causes no fetch of keys.
-            if not self.is_signed(token, header):
+            if not self.signing_key(token, header):
                 raise NotAuthenticated(mismatch)
             raise self._refusal(mismatch, claims)
         await self._require_key(header.get("kid"), _time_of(claims, "iat") or 0)
@@ -99,15 +99,17 @@ class Tokens:
         # `remembered` also empties the cache if the keys have changed.
         if user := self.remembered(token):
             return user
-        if not self.is_signed(token, header):
+        key = self.signing_key(token, header)
+        if not key:
             # Some issuers give a new key the id of the old one, or no id.
             await self.keys.look_up(is_id_known=True)
-            if not self.is_signed(token, header):
-                if self.keys.is_fetching:
-                    raise TokenKeyMissing(problem=NOT_FETCHED, retry_delay_s=RETRY_DELAY_S)
-                raise NotAuthenticated(BAD_SIGNATURE)
+            key = self.signing_key(token, header)
+        if not key:
+            if self.keys.is_fetching:
+                raise TokenKeyMissing(problem=NOT_FETCHED, retry_delay_s=RETRY_DELAY_S)
+            raise NotAuthenticated(BAD_SIGNATURE)
         try:
-            user = self.holder(header, claims)
+            user = self.holder(header, claims, key)
         except NotAuthenticated as error:
             raise self._refusal(error.problem, claims) from None
         self._remembered[_digest(token)] = user
@@ -165,19 +167,19 @@ class Tokens:
             raise NotAuthenticated("the issuer does not publish the token's key")
         raise TokenKeyMissing(problem=NOT_FETCHED, retry_delay_s=RETRY_DELAY_S)
 
-    def is_signed(self, token: str, header: dict[str, Any]) -> bool:
-        """Tell whether one of the keys that this node has verifies the signature."""
+    def signing_key(self, token: str, header: dict[str, Any]) -> str:
+        """Return the `public_text` of this node's key that verifies the signature, or ""."""
         for key in self.keys.find(header.get("kid")):
             if key.algorithm_name == header["alg"]:
                 try:
                     jwt.api_jws.decode(token, key, [key.algorithm_name])
                 except jwt.PyJWTError:
                     continue
-                return True
-        return False
+                return public_text(key)
+        return ""
 
-    def holder(self, header: dict[str, Any], claims: dict[str, Any]) -> TokenUser:
-        """Return the holder that a verified token names.  Raises NotAuthenticated."""
+    def holder(self, header: dict[str, Any], claims: dict[str, Any], key: str) -> TokenUser:
+        """Return the holder of a token that `key` has verified.  Raises NotAuthenticated."""
         _check_kind(header, claims)
         settings = self.settings
         now_ms = self._clock.wall_ms()
@@ -201,7 +203,7 @@ class Tokens:
         if (_time_of(claims, "nbf") or 0) > now_ms / 1000 + CLOCK_SKEW_MAX_S:
             raise NotAuthenticated(f"the token of {subject} is not valid yet: check the clocks")
         groups = (TOKEN_GROUP + each for each in _names_in(claims, settings.groups_claim))
-        return TokenUser(subject, frozenset(filter(is_subject, groups)), expires_ms)
+        return TokenUser(subject, frozenset(filter(is_subject, groups)), expires_ms, key)
 
 
 def _digest(token: str) -> bytes:

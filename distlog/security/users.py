@@ -55,6 +55,8 @@ class TokenUser:
     groups: Groups
     # When the login ends, in milliseconds since the Unix epoch.
     expires_ms: int
+    # The `public_text` of the issuer's key that has signed the token; "": another node checked it.
+    key: str = ""
 
 
 User = StoredUser | TokenUser

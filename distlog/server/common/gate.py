@@ -52,7 +52,7 @@ from distlog.security.subject import (
     is_subject,
     subject_of,
 )
-from distlog.security.users import StoredUser, TokenUser, User, groups_of
+from distlog.security.users import TokenUser, User, groups_of
 from distlog.server.common.deadlines import expire_now
 
 # An empty topic name in a request means this topic.
@@ -73,7 +73,7 @@ CANCELLED = "CANCELLED"
 USERS_DELAY_S = 0.2
 LOGGED_OUT = "the user is gone, or has another password"
 PASSWORD_SET = "the user's password was set again"
-EXPIRED = "the token has expired"
+EXPIRED = "the token has expired, or the issuer has withdrawn its key"
 # Actions whose responses contain data, and not the outcome of a write.
 READING = (Action.CONSUME, Action.DESCRIBE)
 DELIVERING = (Operation.READ_RECORDS, Operation.WORK)
@@ -143,7 +143,7 @@ class Gate:
         is_node: Callable[[bytes, str], bool] = lambda certificate, node_id: False,
         logins: Logins | None = None,
     ) -> None:
-        """Create the gate, and subscribe to changes of the policy and the users.
+        """Create the gate, and subscribe to changes of the policy, the users and the issuer's keys.
 
         Args:
             is_node(certificate, node_id): Whether a client with this certificate, in PEM, is that
@@ -176,6 +176,8 @@ class Gate:
         authorizer.changed.append(self._policy_changed)
         if logins is not None:
             logins.users.changed.append(self._users_changed)
+        if self.tokens is not None:
+            self.tokens.keys.changed.append(self._users_changed)
         self._is_user_check_due = False
         self._next_user_check_s = float("-inf")
         # Called soon after the users have changed.
@@ -259,7 +261,7 @@ class Gate:
         """Interrupt the body as soon as the caller loses a right that the call has used.
 
         Raises NotAuthorized if the policy denies the right, and `Access.logout_error` if the
-        caller's user is removed or changed.
+        caller's login is revoked.
 
         Args:
             expires: Whether to raise LoginExpired when the caller's token expires.
@@ -304,7 +306,7 @@ class Gate:
             loop.call_at(max(loop.time(), self._next_user_check_s), self._end_logged_out)
 
     def _end_logged_out(self) -> None:
-        """End the watched calls of users who are gone, or have another password."""
+        """End the watched calls whose logins are revoked."""
         self._is_user_check_due = False
         self._next_user_check_s = asyncio.get_running_loop().time() + USERS_DELAY_S
         for access, scope in tuple(self._watched.items()):
@@ -544,10 +546,9 @@ class Access:
 
     @property
     def is_logged_out(self) -> bool:
-        """Tell whether the caller's user was removed, or got another password, since the login."""
-        user = self.user
+        """Tell whether the caller's login is revoked: see `Logins.is_revoked`."""
         logins = self._gate.logins
-        return isinstance(user, StoredUser) and logins is not None and not logins.is_current(user)
+        return self.user is not None and logins is not None and logins.is_revoked(self.user)
 
     def logout_error(self) -> NotAuthenticated:
         """Return the error for a login that has ended.

@@ -38,8 +38,8 @@ def token_parsers() -> list[Parser[Any]]:
         # The claims come first, as if the issuer had signed them.
         header, claims = tokens.read(text)
         tokens._refusal(tokens._mismatch(claims), claims)
-        tokens.holder(header, claims)
-        tokens.is_signed(text, header)
+        tokens.holder(header, claims, "")
+        tokens.signing_key(text, header)
 
     keys = key_set(KEY, RSAKey.generate_key(), OKPKey.generate_key())
     discovery = json.dumps({"issuer": ISSUER, "jwks_uri": f"{ISSUER}/keys"}).encode()

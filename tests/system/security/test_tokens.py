@@ -10,10 +10,13 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
+from joserfc.jwk import RSAKey
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.login import token_metadata
+from distlog.client import Client
 from distlog.client.tls import tls_credentials
+from distlog.errors import NotAuthenticated
 from distlog.server.kafka.wire.error_codes import Code
 from tests.support import kafka_server
 from tests.support.authorities import Pki
@@ -22,7 +25,7 @@ from tests.support.console import Api
 from tests.support.issuer import GROUP, running_issuer
 from tests.support.kafka_protocol import Key, fetch_values
 from tests.support.process_cluster import NodeProcess, until
-from tests.support.tokens import bad_tokens, signed
+from tests.support.tokens import AUDIENCE, ISSUER, KEY, bad_tokens, key_set, signed
 
 ALLOWED = "allowed"
 DENIED = "denied"
@@ -136,3 +139,43 @@ def test_each_port_takes_good_tokens_and_refuses_bad_ones(make_cluster, issuer, 
     assert all(any(words in each for each in problems) for _, words in bad.values())
     # Both the header and the claims of every token begin so.
     assert "eyJ" not in audit + node.says()
+
+
+def test_withdrawn_key_ends_its_sessions_and_streams(make_cluster, tmp_path: Path):
+    stolen = RSAKey.generate_key(auto_kid=True)
+    keys = tmp_path / "keys.json"
+    keys.write_bytes(key_set(stolen, KEY))
+    flags = [f"--oidc-issuer={ISSUER}", f"--oidc-audience={AUDIENCE}", f"--oidc-keys={keys}"]
+    cluster = make_cluster(
+        ["n1"], *flags, "--insecure-passwords", "--acl-administrators=oidc:alice"
+    )
+    cluster.serve_console()
+    cluster.start()
+    node = cluster["n1"]
+    expires_s = int(time.time()) + 3600
+    forged = signed(stolen, "RS256", exp=expires_s)
+    genuine = signed(exp=expires_s)
+    thief = Api(f"http://{node.host}:{node.console_port}")
+    owner = Api(thief.url)
+
+    async def story() -> None:
+        async with (
+            Client(node.address, token=genuine, insecure_passwords=True) as own_client,
+            Client(node.address, token=forged, insecure_passwords=True) as client,
+        ):
+            await own_client.produce(b"one")
+            thief.call("POST", "session", {"token": forged})
+            owner.call("POST", "session", {"token": genuine})
+            tail = thief.events("topics/default/tail")
+            next(tail)
+            async with client.consume() as records:
+                assert (await anext(records)).value == b"one"
+                keys.write_bytes(key_set(KEY))
+                with pytest.raises(NotAuthenticated, match="does not publish"):
+                    await asyncio.wait_for(anext(records), 30)
+            *_, (_, _, error) = tail
+            assert error["reason"] == "LOGIN_EXPIRED"
+            assert thief.refusal("GET", "topics") == (401, "NOT_AUTHENTICATED")
+            assert owner.get("session")["subject"] == "oidc:alice"
+
+    asyncio.run(story())

@@ -111,7 +111,7 @@ async def test_id_token_logs_in_but_no_logout_token(clock):
     await tokens.check(signed(typ="ID", nonce="n", at_hash="h", azp="distlog", events=["a"]))
     _, claims = tokens.read(signed())
     with pytest.raises(NotAuthenticated, match="reports a logout"):
-        tokens.holder({"typ": "application/Logout+JWT"}, claims)
+        tokens.holder({"typ": "application/Logout+JWT"}, claims, "")
 
 
 @run_by(on_virtual_time)

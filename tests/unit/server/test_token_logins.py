@@ -1,4 +1,4 @@
-"""Logins by token end with their token, and clients renew them.
+"""Logins by token end with their token or its key, and clients renew them.
 
 The node's wall clock moves only when a test moves it.
 """
@@ -41,6 +41,7 @@ from tests.support.secured_server import RecordedAudit
 from tests.support.tokens import KEY, NOW_S, key_set, signed, tokens_of
 
 RULES = (Permission("admin", "*", "*"), Permission("oidc-group:team", "default", "*"))
+OTHER_KEY = ECKey.generate_key(auto_kid=True)
 
 
 def token(lifetime_s: float = 3600, **claims) -> str:
@@ -54,12 +55,23 @@ class Ports:
     kafka: kafka_server.Serving
     grpc: Listener
     tokens: Tokens
+    # The issuer's keys.
+    published: list[ECKey]
+
+    async def publish(self, *keys: ECKey) -> None:
+        """Replace the issuer's keys, and let the node fetch them ten minutes later."""
+        self.published[:] = keys
+        self.clock.now_ms += 600_000
+        await self.tokens.keys._begin_fetch()
+
+    async def has_ended_two_streams(self) -> bool:
+        return self.grpc.calls.refused["LOGIN_EXPIRED"] >= 2
 
     def client(self, **login) -> Client:
         return Client(self.node.log.peers.client_address, insecure_passwords=True, **login)
 
 
-def run(story, fetch_keys=lambda: key_set(KEY)) -> None:
+def run(story) -> None:
     async def main() -> None:
         async with asyncio.timeout(60), one_node() as node:
             node.put_rules(RULES)
@@ -67,7 +79,8 @@ def run(story, fetch_keys=lambda: key_set(KEY)) -> None:
             authorizer = Authorizer()
             await follow_policy(node.log.policy, authorizer, is_strict=True)
             settings = {"allows_plaintext_passwords": True, "refusal_delay_s": 0, "clock": clock}
-            tokens = tokens_of(clock, fetch_keys)
+            published = [KEY]
+            tokens = tokens_of(clock, lambda: key_set(*published))
             logins = Logins(node.log.users, None, bytes, tokens=tokens, **settings)
             gate = Gate(authorizer, RecordedAudit(), bytes, logins=logins)
             place = {"host": "127.0.0.1", "port": 0, "insecure": False, "limits": ONE_SERVER}
@@ -75,7 +88,7 @@ def run(story, fetch_keys=lambda: key_set(KEY)) -> None:
             node.log.peers.client_address = f"127.0.0.1:{await grpc.start()}"
             try:
                 async with kafka_server.serving(node, gate=gate) as kafka:
-                    await story(Ports(node, clock, kafka, grpc, tokens))
+                    await story(Ports(node, clock, kafka, grpc, tokens, published))
             finally:
                 await grpc.stop(timeout_s=0)
                 await drain_calls()
@@ -105,6 +118,20 @@ async def test_kafka_login_ends_with_its_token_unless_it_is_renewed(ports: Ports
         connection.check_timeouts(asyncio.get_running_loop().time() + 2)
     assert await idle.is_closed()
     assert (await renewing.produce("default", kafka_batch([b"x"]))).error_code == 0
+
+
+@pytest.mark.parametrize("key_id", ["other", KEY.kid], ids=["new id", "same id"])
+@run_by(run)
+async def test_kafka_login_ends_only_when_its_own_key_is_withdrawn(ports: Ports, *, key_id):
+    new = ECKey.generate_key("P-256", {"kid": key_id})
+    client = await ports.kafka.connect()
+    await log_in(client, token())
+    await ports.publish(new, KEY)
+    assert (await client.produce("default", kafka_batch([b"x"]))).error_code == 0
+    await ports.publish(new)
+    client.send(Key.PRODUCE, 9, produce_values({"default": {0: kafka_batch([b"x"])}}))
+    assert await client.is_closed()
+    assert ports.node.high_watermark() == 1
 
 
 @run_by(run)
@@ -182,13 +209,10 @@ def test_streams_outlive_their_token_if_the_file_is_renewed(tmp_path):
     path = tmp_path / "token"
 
     async def story(ports: Ports) -> None:
-        async def has_expired() -> bool:
-            return ports.grpc.calls.refused["LOGIN_EXPIRED"] >= 2
-
         path.write_text(token(0.1) + "\r\n", "utf-16")
         async with ports.client(token_file=path) as client, client.consume() as records:
             reading = asyncio.ensure_future(anext(records))
-            await until(has_expired, "a stream ends with its token")
+            await until(ports.has_ended_two_streams, "a stream ends with its token")
             # A program that renews the file empties it first.
             path.write_text("")
             await client.describe_topic("default")
@@ -246,49 +270,77 @@ async def work_and_write(client):
 
 
 @pytest.mark.parametrize("use", [write_singly, write_by_producer, read_and_write, work_and_write])
-def test_token_of_a_withdrawn_key_is_replaced(use):
-    keys = [KEY]
+@run_by(run)
+async def test_token_of_a_withdrawn_key_is_replaced(ports: Ports, *, use):
     calls = []
 
     def fetch() -> str:
         calls.append(None)
-        return token(time.time() - NOW_S + 3600, key=keys[0])
+        return token(time.time() - NOW_S + 3600, key=ports.published[0])
 
-    async def story(ports: Ports) -> None:
-        ports.node.put_rules([Permission("oidc:alice", "*", "*")])
-        async with ports.client(token=fetch) as client:
-            await client.produce(b"first")
-            keys[0] = ECKey.generate_key(auto_kid=True)
-            ports.clock.now_ms += 600_000
-            await ports.tokens.keys._begin_fetch()
-            await use(client)
-        assert len(calls) == 2
-        assert ports.node.high_watermark() == 2
-
-    run(story, lambda: key_set(*keys))
+    ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+    async with ports.client(token=fetch) as client:
+        await client.produce(b"first")
+        await ports.publish(OTHER_KEY)
+        await use(client)
+    assert len(calls) == 2
+    assert ports.node.high_watermark() == 2
 
 
-def test_refused_token_stays_while_its_function_fails():
-    keys = [KEY]
+@pytest.mark.parametrize("has_jobs", [False, True], ids=["consumer", "worker"])
+@run_by(run)
+async def test_stream_ends_when_its_key_is_withdrawn(ports: Ports, *, has_jobs):
+    ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+    await ports.node.append(b"first")
+
+    async def read(stream) -> None:
+        async with stream:
+            async for record in stream:
+                assert record.value == b"first"
+                await ports.publish(OTHER_KEY)
+
+    async with ports.client(token=token()) as client:
+        with pytest.raises(NotAuthenticated, match="does not publish"):
+            await read(client.queue("default", group="g") if has_jobs else client.consume())
+
+
+@run_by(run)
+async def test_streams_go_on_with_the_token_of_a_new_key(ports: Ports):
+    ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+    values = []
+
+    def fetch() -> str:
+        return token(time.time() - NOW_S + 3600, key=ports.published[0])
+
+    async with (
+        ports.client(token=fetch) as client,
+        await client.open_producer() as producer,
+        client.queue("default", group="g") as jobs,
+    ):
+        await producer.produce(b"first")
+        async for job in jobs:
+            values.append((job.value, job.attempt))
+            if job.value == b"second":
+                break
+            await ports.publish(OTHER_KEY)
+            await until(ports.has_ended_two_streams, "both streams end")
+            await producer.produce(b"second")
+    assert values == [(b"first", 1), (b"second", 1)]
+    assert ports.node.high_watermark() == 2
+
+
+@run_by(run)
+async def test_refused_token_stays_while_its_function_fails(ports: Ports):
     tokens = [token(time.time() - NOW_S + 3600)]
-
-    async def publish(ports: Ports, key) -> None:
-        keys[0] = key
-        ports.clock.now_ms += 600_000
-        await ports.tokens.keys._begin_fetch()
-
-    async def story(ports: Ports) -> None:
-        ports.node.put_rules([Permission("oidc:alice", "*", "*")])
-        async with ports.client(token=tokens.pop, timeout_s=5) as client:
-            await client.produce(b"first")
-            await publish(ports, ECKey.generate_key(auto_kid=True))
-            with pytest.raises(NotAuthenticated, match="does not publish"):
-                await client.node_status(ports.node.log.peers.client_address)
-            # From here on, this node stands for the others, which still accept the token.
-            await publish(ports, KEY)
-            assert await client.produce(b"second") == 1
-
-    run(story, lambda: key_set(*keys))
+    ports.node.put_rules([Permission("oidc:alice", "*", "*")])
+    async with ports.client(token=tokens.pop, timeout_s=5) as client:
+        await client.produce(b"first")
+        await ports.publish(OTHER_KEY)
+        with pytest.raises(NotAuthenticated, match="does not publish"):
+            await client.node_status(ports.node.log.peers.client_address)
+        # From here on, this node stands for the others, which still accept the token.
+        await ports.publish(KEY)
+        assert await client.produce(b"second") == 1
 
 
 @run_by(run)

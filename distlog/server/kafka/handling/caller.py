@@ -192,7 +192,7 @@ class Caller:
 
     @property
     def is_expired(self) -> bool:
-        """Tell whether the client's token has expired.
+        """Tell whether the client's token has expired, or the issuer has withdrawn its key.
 
         Requests that have begun still end, and the client may log in again.
         """
