@@ -11,7 +11,7 @@ messages call "here".
     promotion.py   --promote and --failover
     group_range.py moves the groups that a promotion would leave out of range
     obstacles.py   decides whether a topic can be copied
-    omissions.py   names the topics and settings that are not copied
+    omissions.py   names the topics, settings and groups that are not copied
     settings.py    translates a topic's settings
     witnesses.py   compares last records, after a new connection or for a topic without an id
     schema_ids.py  skips the ids that a failover may have lost

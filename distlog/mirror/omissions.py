@@ -1,14 +1,20 @@
-"""Names the topics and settings that are not copied, for the plan and for the promotion."""
+"""Names the topics, settings and groups that are not copied, for the plan and for the promotion."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from distlog.mirror.values import KAFKAS_TOPICS, MirrorOptions, SourceTopic
+from distlog.base.display import names_text
+from distlog.mirror.values import KAFKAS_TOPICS, MirrorOptions, SourceGroups, SourceTopic
 
 ADD_SETTINGS = (
     "--set NAME=VALUE adds a setting to new topics, and `distlog topic configure --set` to "
     "existing ones"
+)
+QUEUES_BEGIN_ANEW = (
+    "queues begin anew here, and will repeat the finished jobs that their topics still hold. "
+    "Kafka's share groups instead skip their waiting jobs, unless you give them "
+    "share.auto.offset.reset=earliest before they start here"
 )
 
 
@@ -31,3 +37,10 @@ def omission_lines(
         remedy = "--topics with exactly one name adds it"
         lines.append(f"Kafka's own topics are left out ({remedy}): {', '.join(names)}")
     return lines
+
+
+def uncopied_groups_text(groups: SourceGroups) -> str:
+    """Return the line that names the groups without offsets, or ""."""
+    names = sorted(name for name, group in groups.groups.items() if not group.positions)
+    kinds = "queues, share groups and other groups without offsets"
+    return f"{kinds} are not copied: {names_text(names)}" if names else ""

@@ -21,7 +21,12 @@ from distlog.errors import (
 from distlog.mirror import obstacles, target
 from distlog.mirror.groups import NO_GROUPS, readers_by_topic, readers_text
 from distlog.mirror.mirror import Mirror
-from distlog.mirror.omissions import omission_lines, settings_text
+from distlog.mirror.omissions import (
+    QUEUES_BEGIN_ANEW,
+    omission_lines,
+    settings_text,
+    uncopied_groups_text,
+)
 from distlog.mirror.settings import lower_limits, settings_of
 from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
 from distlog.server.common.topic_configs import ClusterFacts, change_of
@@ -32,10 +37,8 @@ from distlog.state.settings import TopicDefaults
 from distlog.state.shards.placement_text import parse_placement
 
 QUEUES_REPEAT = (
-    "queues begin anew here, and will repeat the finished jobs that their topics still hold: "
-    "trim these jobs at the source, as with --trim-finished, or leave the topics out with "
-    "--topics. Kafka's share groups instead skip their waiting jobs, unless you give them "
-    "share.auto.offset.reset=earliest here"
+    f"{QUEUES_BEGIN_ANEW}. To repeat no jobs, trim the finished ones at the source, as with "
+    "--trim-finished, or leave their topics out with --topics"
 )
 
 
@@ -64,10 +67,9 @@ async def preview(mirror: Mirror) -> list[str]:
             problems[topic.name] = problem
     for line in omission_lines(topics, there.left_out, options):
         mirror.report.say(line)
-    if others := sorted(name for name, group in groups.groups.items() if not group.positions):
-        kinds = "queues, share groups and other groups without offsets"
-        mirror.report.say(f"{kinds} are not copied: {names_text(others)}")
-    if others or any(topic.configs.get(TAKES_DEAD_LETTERS) == "true" for topic in topics):
+    if uncopied := uncopied_groups_text(groups):
+        mirror.report.say(uncopied)
+    if uncopied or any(topic.configs.get(TAKES_DEAD_LETTERS) == "true" for topic in topics):
         mirror.report.warn(QUEUES_REPEAT)
     if options.wants_groups and not groups.groups:
         mirror.report.warn(NO_GROUPS)

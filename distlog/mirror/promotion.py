@@ -14,7 +14,12 @@ from distlog.mirror.concurrency import for_each
 from distlog.mirror.group_range import move_groups_into_range
 from distlog.mirror.groups import NO_GROUPS, further_text, readers_by_topic, readers_text
 from distlog.mirror.mirror import FOLLOW_INTERVAL_S, REPORT_INTERVAL_S, Mirror
-from distlog.mirror.omissions import omission_lines, settings_text
+from distlog.mirror.omissions import (
+    QUEUES_BEGIN_ANEW,
+    omission_lines,
+    settings_text,
+    uncopied_groups_text,
+)
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.schema_ids import skip_schema_ids
 from distlog.mirror.topics import problem_text
@@ -254,6 +259,9 @@ class Promotion:
                 self._report.say(text)
             if copy.wanted and groups.groups[name].has_members:
                 self._report.warn(f"group {name!r} still has members at the source: stop them")
+        if uncopied := uncopied_groups_text(groups):
+            self._report.say(uncopied)
+            self._report.warn(QUEUES_BEGIN_ANEW)
 
     def _list_omissions(self) -> None:
         sources = [copy.source for copy in self._topics.copies.values()]
@@ -281,6 +289,8 @@ async def fail_over(
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
+    # Only the lost source knows whether there are any.
+    report.say(QUEUES_BEGIN_ANEW)
     # Programs may register schemas as soon as they can write.
     await _skip_schema_ids(client, clock, report, "--failover")
     for problem in await move_groups_into_range(client, mirrors, clock.wall_ms(), report):

@@ -15,9 +15,10 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
+from confluent_kafka import ShareConsumer
 from confluent_kafka.admin import NewPartitions
 
 from benchmarks.harness.cluster import HOST
@@ -330,6 +331,22 @@ def test_dry_run_lists_and_changes_nothing(kafka, distlog, mirror):
         assert word in output
     assert "planned" not in distlog.names()
     assert "auditors" not in distlog.groups()
+
+
+def test_share_group_is_named(kafka, mirror):
+    kafka.create("jobs")
+
+    def has_job() -> bool:
+        kafka.append("jobs", numbered("job", 1))
+        return bool(worker.poll(0.2))
+
+    with closing(ShareConsumer(kafka.settings | {"group.id": "mailers"})) as worker:
+        worker.subscribe(["jobs"])
+        wait_for(has_job, "the share group gets a job")
+    for flag in ("--dry-run", "--promote"):
+        output = mirror.run("jobs", flag, "--groups", "mailers")
+        assert "are not copied: 'mailers'" in output
+        assert "share.auto.offset.reset=earliest" in output
 
 
 # --- Refusals to promote --------------------------------------------------------------------------

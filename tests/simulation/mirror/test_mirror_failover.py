@@ -202,6 +202,7 @@ async def test_worker_starts_after_a_failover(sites):
     assert sites.count("share.auto.offset.reset=earliest") == 1
     await sites.run()
     await sites.fail_over()
+    assert sites.count("share.auto.offset.reset=earliest") == 2
     async with sites.client.queue("t", group="workers") as jobs:
         assert (await anext(jobs)).value == b"job"
     assert (await sites.client.describe_topic("t.dead")).configs.items() >= marks.items()

@@ -30,6 +30,18 @@ async def test_omissions_are_named(sites, *, is_plan):
     assert sites.count("exactly one name adds it): __consumer_offsets")
 
 
+@pytest.mark.parametrize("has_share_group", [True, False])
+@run_by(simulated)
+async def test_promotion_warns_of_share_groups(sites, *, has_share_group):
+    sites.source.create("t").append(b"job")
+    sites.source.commit("g", "t", 1)
+    if has_share_group:
+        sites.source.positions["mail"] = {}
+    await sites.promote()
+    assert sites.count("without offsets are not copied: 'mail'") == has_share_group
+    assert sites.count("share.auto.offset.reset=earliest") == has_share_group
+
+
 @run_by(simulated)
 async def test_pattern_skips_kafkas_own_topics(sites):
     for name in ("_events", "__consumer_offsets", "__transaction_state"):
