@@ -114,6 +114,9 @@ def test_cold_shutdown_gives_tasks_back(project, log):
     for value in "running", "prefetched":
         project.send("hold", value)
     project.await_notes(1)
+    # With any broker, Celery cancels only the tasks whose start its main process has read.
+    inspect = project.app.control.inspect(limit=1, timeout=TIMEOUT_S)
+    wait(lambda: inspect.active()["w1@test"] != [], "the worker lists its task")
     worker.send_signal(signal.SIGQUIT)
     worker.wait(TIMEOUT_S)
     queue = log.describe_queue(project.queue)
