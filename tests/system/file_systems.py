@@ -293,7 +293,8 @@ class FileSystems:
     def close(self) -> None:
         """Unmount everything, in any state."""
         problems = []
-        for each in reversed(self._mounted):
+        while self._mounted:
+            each = self._mounted.pop()
             while os.path.ismount(each.place):
                 try:
                     each.unmount()
@@ -301,5 +302,8 @@ class FileSystems:
                     problems.append(str(problem))
                     run_as_admin("umount", "--lazy", str(each.place))
             if isinstance(each, Ext4):
+                # A concurrent test may have copied the mount into its namespace, and so keep the
+                # file system below busy.  Removing the mount point detaches all copies.
+                each.place.rmdir()
                 each.disk.close()
         assert problems == [], problems
