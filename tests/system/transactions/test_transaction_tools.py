@@ -33,8 +33,15 @@ async def started(make_cluster: MakeCluster) -> ProcessCluster:
     return cluster
 
 
-def producer_of(cluster: ProcessCluster, name: str = "billing-1") -> Producer:
-    settings = {"transactional.id": name, "linger.ms": 0, "log_level": 0}
+def producer_of(
+    cluster: ProcessCluster, name: str = "billing-1", timeout_ms: int = 60_000
+) -> Producer:
+    settings = {
+        "transactional.id": name,
+        "transaction.timeout.ms": timeout_ms,
+        "linger.ms": 0,
+        "log_level": 0,
+    }
     producer = Producer({"bootstrap.servers": cluster["n1"].kafka_address, **settings})
     producer.list_topics("orders", TIMEOUT_S)
     producer.init_transactions(TIMEOUT_S)
@@ -128,10 +135,11 @@ def test_kafkas_tool_shows_and_ends_a_transaction(make_cluster: MakeCluster) -> 
         address = cluster["n1"].kafka_address
         return tool("TransactionsCommand", "--bootstrap-server", address, *arguments).decode()
 
-    producer = write(producer_of(cluster))
+    # The transaction must outlast the test, so that only the tool can end it.
+    producer = write(producer_of(cluster, timeout_ms=600_000))
     assert re.search(r"billing-1\s.*\sOngoing", say("list"))
     assert re.search(
-        r"Ongoing\s+60000\s.*orders-0", say("describe", "--transactional-id", "billing-1")
+        r"Ongoing\s+600000\s.*orders-0", say("describe", "--transactional-id", "billing-1")
     )
     assert re.search(
         r"\s0\s*\n$", say("describe-producers", "--topic", "orders", "--partition", "0")
