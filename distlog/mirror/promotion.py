@@ -289,7 +289,7 @@ async def fail_over(
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
-    # Only the lost source knows whether there are any.
+    # Only the lost source knows whether it had queues, so every failover says this.
     report.say(QUEUES_BEGIN_ANEW)
     # Programs may register schemas as soon as they can write.
     await _skip_schema_ids(client, clock, report, "--failover")
