@@ -347,6 +347,8 @@ def test_share_group_is_named(kafka, mirror):
         output = mirror.run("jobs", flag, "--groups", "mailers")
         assert "are not copied: 'mailers'" in output
         assert "share.auto.offset.reset=earliest" in output
+    # A later test needs a broker without groups, and `Site.groups` lists no share group.
+    kafka.admin.delete_consumer_groups(["mailers"])["mailers"].result(TIMEOUT_S)
 
 
 # --- Refusals to promote --------------------------------------------------------------------------
