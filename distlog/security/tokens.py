@@ -69,15 +69,11 @@ class Tokens:
         self.keys = keys
         self._clock = clock
         # The holders of checked tokens, by the token's hash.
-        # The cache is valid only as long as the issuer's keys are still `_remembered_keys`.
         self._remembered: dict[bytes, TokenUser] = {}
-        self._remembered_keys = keys.keys
+        keys.changed.append(self._remembered.clear)
 
     def remembered(self, token: str) -> TokenUser | None:
         """Return the holder of a token that was checked and is still valid; None: call `check`."""
-        if self._remembered_keys is not self.keys.keys:
-            self._remembered = {}
-            self._remembered_keys = self.keys.keys
         user = self._remembered.get(_digest(token))
         return user if user and self._clock.wall_ms() < user.expires_ms else None
 
@@ -96,7 +92,6 @@ class Tokens:
             raise self._refusal(mismatch, claims)
         await self._require_key(header.get("kid"), _time_of(claims, "iat") or 0)
         # Another call may have checked the token while this one waited for the keys.
-        # `remembered` also empties the cache if the keys have changed.
         if user := self.remembered(token):
             return user
         key = self.signing_key(token, header)
