@@ -75,6 +75,13 @@ async def by_kafka(node: NodeProcess, ca: str, token: str) -> str:
 PORTS = (by_grpc, by_http, by_kafka)
 
 
+async def until_ports_are_open(node: NodeProcess) -> None:
+    async def is_ready() -> bool:
+        return "is ready for clients" in node.says()
+
+    await until(is_ready, "the node is ready")
+
+
 @pytest.fixture
 def issuer():
     with running_issuer() as running:
@@ -103,11 +110,8 @@ def test_each_port_takes_good_tokens_and_refuses_bad_ones(make_cluster, issuer, 
     async def at_each_port(token: str) -> list[str]:
         return await asyncio.gather(*(port(node, pki.ca, token) for port in PORTS))
 
-    async def is_ready() -> bool:
-        return "is ready for clients" in node.says()
-
     async def story() -> None:
-        await until(is_ready, "the node is ready")
+        await until_ports_are_open(node)
         assert (await distlog("produce", *login, stdin=b"one\n")).code == 0
         assert await at_each_port(issuer.token("alice")) == [DENIED] * 3
         policy = tmp_path / "policy.csv"
@@ -159,6 +163,7 @@ def test_withdrawn_key_ends_its_sessions_and_streams(make_cluster, tmp_path: Pat
     owner = Api(thief.url)
 
     async def story() -> None:
+        await until_ports_are_open(node)
         async with (
             Client(node.address, token=genuine, insecure_passwords=True) as own_client,
             Client(node.address, token=forged, insecure_passwords=True) as client,
