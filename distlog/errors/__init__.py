@@ -129,8 +129,9 @@ class NotAuthenticated(DistlogError):
 
 @dataclass(eq=False)
 class LoginExpired(NotAuthenticated):
-    """During the call, the token has expired or lost its key, or the password was set again.
+    """The login has ended during the call.
 
+    The token has expired, the issuer has withdrawn its key, or the user's password was set again.
     Nothing more was read or written. Repeat the call with a new login, as the client does.
     """
 
