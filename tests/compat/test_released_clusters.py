@@ -14,6 +14,7 @@ from tests.compat.write_cluster import (
     MIRROR_START,
     MOVES_LEVEL,
     ORDER_LEVEL,
+    PAUSE_LEVEL,
     VALUES,
     archive_of,
     cluster_in,
@@ -27,6 +28,7 @@ VERSIONS = [version for version, release in RELEASES.items() if release.level >=
 WITH_MOVES = [version for version in VERSIONS if RELEASES[version].level >= MOVES_LEVEL]
 WITH_MIRROR = [version for version in VERSIONS if RELEASES[version].level >= MIRROR_LEVEL]
 WITH_ORDER = [version for version in VERSIONS if RELEASES[version].level >= ORDER_LEVEL]
+WITH_PAUSE = [version for version in VERSIONS if RELEASES[version].level >= PAUSE_LEVEL]
 
 
 @pytest.fixture(params=VERSIONS)
@@ -123,6 +125,16 @@ def test_promoted_mirror_keeps_its_time_and_takes_records(cluster):
         assert log.produce("promoted", b"new") == len(VALUES[0])
         records = [(each.offset, each.value) for each in log.consume("promoted", end="latest")]
         assert records == list(enumerate([*VALUES[0], b"new"]))[MIRROR_START:]
+
+
+@pytest.mark.parametrize("cluster", WITH_PAUSE, indirect=True)
+def test_paused_queue_keeps_its_job_until_it_resumes(cluster):
+    with SyncClient(cluster["n1"].address) as log, log.queue("mails", group="mailer") as jobs:
+        assert not jobs.take(10, timeout_s=0.2)
+        log.resume_queue("mailer")
+        (job,) = jobs.take(10, timeout_s=TIMEOUT_S)
+        assert (job.value, job.attempt) == (b"held", 1)
+        job.accept()
 
 
 @pytest.mark.parametrize("version", WITH_MIRROR)

@@ -35,6 +35,8 @@ MIRROR_START = 4
 ORDER_LEVEL = 9
 # The jobs of the ordered queue `shop`.  The first letter is the key.
 JOBS = [b"a0", b"b0", b"a1", b"b1", b"a2"]
+# Paused queues came with the release of this level.
+PAUSE_LEVEL = 10
 
 
 def archive_of(version: str) -> Path:
@@ -141,6 +143,16 @@ def write_blocked(log: distlog.SyncClient) -> None:
     assert log.describe_queue("shop").blocked_count == 2
 
 
+def write_paused(log: distlog.SyncClient) -> None:
+    """Finish one job of the queue `mailer`, and leave another one waiting behind a pause."""
+    log.create_topic("mails")
+    with log.queue("mails", group="mailer") as jobs:
+        log.produce("mails", b"sent")
+        next(jobs).accept()
+    log.pause_queue("mailer")
+    log.produce("mails", b"held")
+
+
 def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, level: int) -> None:
     """Write one half of the records before a checkpoint, and the other half before a kill."""
     for each in (cluster, source):
@@ -167,6 +179,8 @@ def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, leve
             write_mirrored(cluster, source, slice(10, None))
         if level >= ORDER_LEVEL:
             write_blocked(log)
+        if level >= PAUSE_LEVEL:
+            write_paused(log)
 
 
 def main(version: str) -> None:

@@ -230,5 +230,6 @@ RELEASES = {
     "0.6.0": Release("0.6.0", 7, {}),
     "0.7.0": Release("0.7.0", 8, {}),
     "0.8.0": Release("0.8.0", 9, {}),
+    "0.9.0": Release("0.9.0", 10, {}),
 }
 LAST_RELEASE = list(RELEASES)[-1]

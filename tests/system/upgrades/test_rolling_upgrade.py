@@ -28,10 +28,14 @@ async def levels(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
     return {name: (status.level, highest[name]) for name, status in statuses.items() if status}
 
 
+# CI upgrades from the first release, and from the last three.
+MIDDLE_RELEASES = list(released.RELEASES)[1:-3]
+
+
 @pytest.mark.parametrize(
     "version",
     [
-        pytest.param(each, marks=pytest.mark.full) if each in ("0.2.0", "0.3.0", "0.4.0") else each
+        pytest.param(each, marks=pytest.mark.full) if each in MIDDLE_RELEASES else each
         for each in released.RELEASES
     ],
 )

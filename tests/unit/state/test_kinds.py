@@ -316,7 +316,7 @@ def test_every_command_has_one_row() -> None:
 
 
 def test_leaders_of_releases_run_the_same_delegated_commands() -> None:
-    levels = {kind.number: kind.delegated_level for kind in KINDS if 0 < kind.delegated_level <= 9}
+    levels = {kind.number: kind.delegated_level for kind in KINDS if 0 < kind.delegated_level <= 10}
     assert levels == {2: 4, 3: 4, 4: 4, 7: 1, 9: 4, 13: 4, 14: 4, 15: 1, 27: 5, 35: 5, 41: 5, 51: 6}
 
 
