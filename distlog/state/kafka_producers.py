@@ -70,6 +70,9 @@ EXPIRING_MS = 24 * 3600 * 1000
 ID_BITS = 63
 # Marks the log_id of an orphan, whose other bits are a hash of the partition's name.
 ORPHAN_BIT = 1 << 63
+# The names of the two limits in `Overloaded`.
+WINDOWS = "windows of Kafka producers"
+TRANSACTION_WINDOWS = "windows of transactional Kafka producers"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,12 @@ class KafkaProducerLimits:
     # A client may retry a batch for this long, so its window is not evicted even if the table is
     # full: 10 minutes.  By default, clients give up after 2 to 5 minutes.
     retry_ms_max: int = 10 * 60 * 1000
+    # The leader keeps this part of the table for producers without transactions.
+    reserved_share: float = 0.05
+
+    @property
+    def reserved_count(self) -> int:
+        return int(self.reserved_share * self.window_count_max)
 
 
 LIMITS = KafkaProducerLimits()
@@ -235,7 +244,28 @@ class KafkaProducerTable:
         if surplus > 0:
             _, last = next(islice(self._rows.items(), surplus - 1, None), (None, None))
             if last is None or now_ms - last_used_ms(last) <= self._limits.retry_ms_max:
-                return Overloaded("windows of Kafka producers", limit)
+                return Overloaded(WINDOWS, limit)
+        return None
+
+    def check_reserve(
+        self, stamp: ProducerStamp, log_id: int, now_ms: int, pending_count: int
+    ) -> Overloaded | None:
+        """Return an error if a transaction's batch would begin a window in the reserved part.
+
+        Some programs take a new producer for each transaction, and would otherwise keep all other
+        new producers out.  Only the leader checks this rule, before it proposes the batch.
+
+        Args:
+            pending_count: The most windows that the proposals in flight can add.
+        """
+        if stamp.sequence or self._rows.get(KEY.pack(stamp.producer_id, log_id)):
+            return None
+        limit = self._limits.window_count_max - self._limits.reserved_count
+        surplus = len(self._rows) + pending_count + 1 - limit
+        if surplus > 0:
+            last = self._rows.row_at(surplus - 1)
+            if last is None or now_ms - last_used_ms(last) <= self._limits.retry_ms_max:
+                return Overloaded(TRANSACTION_WINDOWS, limit)
         return None
 
     def find(self, producer_id: int, log_ids: Iterable[int], now_ms: int) -> tuple[int, int] | None:

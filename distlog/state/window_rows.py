@@ -70,6 +70,13 @@ class WindowRows:
             self._merge_inserted()
         return list(self._rows.values())
 
+    def row_at(self, place: int) -> bytes | None:
+        """Return the row at this place in the order; None if there are too few rows."""
+        if self._inserted:
+            # Otherwise each call would run Python code for all rows before the place.
+            self._merge_inserted()
+        return next(islice(self._rows.values(), place, None), None)
+
     def _merge_inserted(self) -> None:
         """Move the inserted rows to their places.  Python code runs only for those rows."""
         keys = list(self._rows)

@@ -163,6 +163,11 @@ class Proposals:
         """Total bytes of the commands that are waiting or in flight."""
         return self._size
 
+    @property
+    def window_count(self) -> int:
+        """The pairs of a producer and a partition that have appends waiting or in flight."""
+        return self._admission.window_count
+
     def submit(self, command: Command) -> asyncio.Future[Any]:
         """Like `add`, but return a future with the result."""
         future: asyncio.Future[Any] = self._loop.create_future()
@@ -652,6 +657,10 @@ class Admission(Generic[Pending]):
     def clear(self) -> None:
         """Forget all proposals in flight, because this node has lost leadership."""
         self._windows.clear()
+
+    @property
+    def window_count(self) -> int:
+        return len(self._windows)
 
     @property
     def in_flight_count(self) -> int:

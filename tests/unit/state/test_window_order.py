@@ -64,6 +64,9 @@ def test_order_equals_that_of_0_7_0(seed):
         assert step(table) == step(released)
         # `capture` would merge the inserted rows, which must also be right before that.
         assert [row for _, row in table._rows.items()] == released.capture()
+        if number % 50 == 0:
+            # Only the leader asks, so that must not change the order.
+            assert table._rows.row_at(3) == next(iter(released.capture()[3:]), None)
         if random.random() < 0.01:
             table = KafkaProducerTable.restore(table.capture(), LIMITS)
 

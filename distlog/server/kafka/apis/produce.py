@@ -68,6 +68,7 @@ from distlog.server.kafka.wire.codec import (
 from distlog.server.kafka.wire.error_codes import Code, code_of
 from distlog.state.commands import ProducerStamp
 from distlog.state.configs import LONG_MAX
+from distlog.state.kafka_producers import TRANSACTION_WINDOWS, WINDOWS
 from distlog.state.results import AppendResult
 from distlog.state.settings import TopicSettings
 from distlog.state.transaction_commands import TransactionalProducer
@@ -290,6 +291,8 @@ class Produce:
     def refuse(self, batch: ProducedBatch, error: DistlogError) -> None:
         if self.needs_copy and isinstance(error, COPY_REFUSALS):
             error = copy_changed()
+        if isinstance(error, Overloaded) and error.queue in (WINDOWS, TRANSACTION_WINDOWS):
+            self.context.lacks_window(self.request.caller, self.transactional_id, error.limit)
         self.report(batch, error)
 
     def report(self, batch: ProducedBatch, error: DistlogError) -> None:

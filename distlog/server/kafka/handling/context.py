@@ -25,6 +25,7 @@ from distlog.server.kafka.handling.offset_waits import OffsetWaits
 from distlog.server.kafka.handling.pacing import Turns
 from distlog.server.kafka.handling.patterns import Search
 from distlog.server.kafka.handling.share_sessions import ShareSessions
+from distlog.state.kafka_producers import WINDOWS
 
 logger = logging.getLogger("distlog.kafka.listen")
 
@@ -143,6 +144,18 @@ class KafkaContext:
                 caller.address,
                 client_id[:CLIENT_ID_SIZE_LOGGED].decode(errors="replace"),
                 problem,
+            )
+
+    def lacks_window(self, caller: Caller, transactional_id: str | None, limit: int) -> None:
+        """Log that a producer's first batch in a partition has found no room for its window."""
+        if self._throttle.allows(self.clock.monotonic(), (WINDOWS, limit)):
+            logger.warning(
+                "refused a new Kafka producer, because too many pairs of a producer and a "
+                "partition have written in the last ten minutes: reuse producers, and give Flink "
+                "TransactionNamingStrategy.POOLING address=%s transactional_id=%r limit=%d",
+                caller.address,
+                (transactional_id or "")[:CLIENT_ID_SIZE_LOGGED],
+                limit,
             )
 
     def failed(self, error: BaseException) -> None:
