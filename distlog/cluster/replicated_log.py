@@ -368,7 +368,9 @@ class ReplicatedLog:
         if self._attachment.replica.disk_watch.is_left_behind != self._is_left_behind:
             self._is_left_behind = not self._is_left_behind
             self._role_changed.notify()
-        self.archiver.tick(self._attachment.replica, is_leader=may_delete)
+        self.archiver.tick(
+            self._attachment.replica, is_leader=self.is_leader, may_delete=may_delete
+        )
         if may_delete:
             self._finished_trimmer.tick(self._attachment.state)
             self.compactor.tick(self._attachment.state)

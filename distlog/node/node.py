@@ -213,6 +213,7 @@ class Node:
                 data_dir=self._directory.path,
                 make_worker=lambda: interfaces.make_worker(f"{settings.node_id}-object-store"),
                 ask=self.forwarder.ask,
+                own_address=lambda: self.replicated_log.peers.addresses_of(settings.node_id).client,
             ),
             make_jobs=lambda name: JobQueue(
                 name, interfaces.make_schema_runner(), lambda: self._worker("schemas")

@@ -6,6 +6,7 @@
     compaction  compacts partitions, on the leader; cleaner: chooses the surviving records
     archiver    moves sealed segments to the object store, on the leader
     store_mark  tells the cluster's object store from an empty mount point, on every node
+    heartbeats  tell a booted copy of the cluster from a former leader, so that sweeps spare it
     inventory   finds the archived segments that the store has lost
     backups     freezes the state of one instant, and reads it out, on any node
 

@@ -6,7 +6,7 @@ The archiver uploads sealed segments, drops their local copies, and deletes unne
                                  -> ArchiveSegment
                 a segment beyond the local retention -> the leader checks the object
                                  -> every connected member reads from the object -> TrimLocal
-    sweep       list the cluster's objects
+    sweep       list the cluster's objects -> no other leader's heartbeat is in the store
                 -> delete the objects that were already trimmed or deleted at the previous sweep
     inventory   list the cluster's objects -> upload lost segments again if the nodes have them
                 -> report the other lost segments
@@ -23,6 +23,7 @@ import logging
 import math
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -46,6 +47,7 @@ from distlog.base.runtime import Worker
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
 from distlog.cluster.forwarding import ForwardedCall
+from distlog.cluster.maintenance.heartbeats import Heartbeats, interval_for
 from distlog.cluster.maintenance.inventory import LostSegment, lost_segments
 from distlog.cluster.maintenance.job import Job, Round, paced
 from distlog.cluster.maintenance.store_mark import StoreMark, archived_rows, needs_store
@@ -108,6 +110,8 @@ class ArchiveInterfaces:
     make_worker: Callable[[], Worker]
     # Sends a call to another member, as `Forwarder.ask` does.
     ask: Callable[[str, ForwardedCall, float], Awaitable[bytes]]
+    # Returns this node's address for clients.
+    own_address: Callable[[], str]
 
 
 class Horizon(NamedTuple):
@@ -165,8 +169,8 @@ class Archiver:
         self._interfaces = interfaces
         self._clock = clock
         self._propose = propose
-        # One worker each for uploads, the sweep, the inventory and probes.
-        self.workers = StoreWorkers(interfaces.make_worker, 4)
+        # One worker each for uploads, the sweep, the inventory, heartbeats and probes.
+        self.workers = StoreWorkers(interfaces.make_worker, 5)
         self._mark: StoreMark | None = None
         if interfaces.store is not None:
             self._mark = StoreMark(
@@ -181,6 +185,10 @@ class Archiver:
         self._rounds = Job(clock, interval_s, first_s)
         self._sweeps = Job(clock, sweep_interval_s, first_s)
         self._inventories = Job(clock, sweep_interval_s)
+        self._beat_interval_s = interval_for(sweep_interval_s)
+        self._beats = Job(clock, self._beat_interval_s, 0.0)
+        # None until this node uses the store as the leader.
+        self._heartbeats: Heartbeats | None = None
         # The time at which an inventory is due ahead of its interval.
         # A new leader takes an inventory at once.
         self._inventory_due_at = 0.0
@@ -222,6 +230,11 @@ class Archiver:
         return problem
 
     @property
+    def copies(self) -> list[str]:
+        """The leaders of other running clusters that have this cluster's id and store."""
+        return [] if self._heartbeats is None else self._heartbeats.copies
+
+    @property
     def backlog_size(self) -> int:
         """The bytes of sealed segments that wait for their upload."""
         return sum(size for _, size in self._waiting.values())
@@ -232,10 +245,10 @@ class Archiver:
         now = self._clock.monotonic()
         return now - min((since for since, _ in self._waiting.values()), default=now)
 
-    def tick(self, replica: Replica, *, is_leader: bool) -> None:
+    def tick(self, replica: Replica, *, is_leader: bool, may_delete: bool) -> None:
         """Start the work that is due.  Call it often, on every node.
 
-        Raises the error of a broken task.
+        A leader that may not delete only writes its heartbeat.  Raises the error of a broken task.
         """
         store = self._interfaces.store
         size = replica.state_machine.appended_size
@@ -249,21 +262,27 @@ class Archiver:
                 return None
             previous = self._horizon
             self._horizon = Horizon.of(replica.state_machine)
-            if not is_leader or previous is None:
+            if not may_delete or previous is None:
                 return None
-            horizon = previous.sparing(self._horizon)
-            return self._run_sweep(store, replica.configuration.cluster_id, horizon)
+            return self._run_sweep(replica, previous)
+
+        def begin_beat() -> Round | None:
+            has_others = self._heartbeats is not None and self._heartbeats.has_others
+            is_needed = has_others or needs_store(replica.state_machine)
+            return self._run_beat(replica) if is_needed else None
 
         def begin_inventory() -> Round:
             self._inventory_due_at = math.inf
             return self._run_inventory(replica)
 
         if self._mark is not None:
-            self._mark.tick(replica, is_leader=is_leader)
+            self._mark.tick(replica, is_leader=may_delete)
         if is_leader and store is not None:
+            self._beats.tick(begin_beat)
+        if may_delete and store is not None:
             is_due = self._clock.monotonic() >= self._inventory_due_at
             self._inventories.tick(begin_inventory, is_urgent=is_due)
-        if is_leader:
+        if may_delete:
             is_urgent = size >= self._appended_size + ROUND_SIZE and not self._round_problem
             self._rounds.tick(begin_rounds, is_urgent=is_urgent)
         self._sweeps.tick(begin_sweep)
@@ -273,6 +292,8 @@ class Archiver:
         self._rounds.stop()
         self._sweeps.stop()
         self._inventories.stop()
+        self._beats.stop()
+        self._heartbeats = None
         if self._mark is not None:
             self._mark.stop()
         self._inventory_due_at = 0.0
@@ -390,6 +411,7 @@ class Archiver:
         # its disks would fill.  Its inventory reports the problem.
         if state.archived_count == 0:
             await mark.require_listing(replica, allows_unlistable=True)
+        await self._heartbeats_of(replica).require_written()
         try:
             archived = await self.workers.submit(describe_segment, disk, path, frozen, cluster_id)
             chunks = Chunks(lambda: object_chunks(disk, path, archived.listing))
@@ -510,17 +532,56 @@ class Archiver:
 
     # --- Sweeps ----------------------------------------------------------------------------------
 
-    async def _run_sweep(self, store: ObjectStore, cluster_id: str, horizon: Horizon) -> None:
-        deletions = Deletions(store.delete)
+    def _heartbeats_of(self, replica: Replica) -> Heartbeats:
+        if self._heartbeats is None or self._heartbeats.term != replica.raft.term:
+            self._heartbeats = Heartbeats(
+                self._store(),
+                self.workers,
+                replica,
+                self._clock,
+                self._beat_interval_s,
+                self._interfaces.own_address,
+            )
+        return self._heartbeats
+
+    async def _run_beat(self, replica: Replica) -> None:
+        # Uploads, sweeps and inventories report a store that fails.
+        with suppress(DistlogError):
+            if needs_store(replica.state_machine):
+                await self._require_mark(replica)
+            await self._heartbeats_of(replica).beat()
+
+    async def _run_sweep(self, replica: Replica, previous: Horizon) -> None:
+        heartbeats = self._heartbeats_of(replica)
         try:
-            for key in await self.workers.submit(garbage_of, store, cluster_id, horizon):
-                if await self.workers.submit(deletions.delete, key):
-                    self.deleted_count += 1
-            deletions.check()
+            is_done = await self._sweep(replica, previous, heartbeats)
+            if not is_done and await heartbeats.wait_for_expiry():
+                await self._sweep(replica, previous, heartbeats)
         except ObjectStoreFailed as error:
             self._sweep_problem = self._failed(error)
+        except DistlogError as error:
+            # The leader has changed meanwhile.
+            logger.info("the sweep is put off problem=%s", error)
         else:
             self._sweep_problem = ""
+
+    async def _sweep(self, replica: Replica, previous: Horizon, heartbeats: Heartbeats) -> bool:
+        """Delete the garbage.  Return False if another leader's heartbeat has prevented that."""
+        store = self._store()
+        horizon = previous.sparing(Horizon.of(replica.state_machine))
+        cluster_id = replica.configuration.cluster_id
+        garbage = await self.workers.submit(garbage_of, store, cluster_id, horizon)
+        if garbage:
+            # After the listing: whoever has uploaded one of its objects wrote a heartbeat before.
+            await heartbeats.beat()
+        deletions = Deletions(store.delete)
+        for key in garbage:
+            if heartbeats.has_others:
+                return False
+            if await self.workers.submit(deletions.delete, key):
+                self.deleted_count += 1
+        deletions.check()
+        return True
 
     # --- Inventories -----------------------------------------------------------------------------
 

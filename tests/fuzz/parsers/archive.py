@@ -8,6 +8,7 @@ from typing import Any
 
 from distlog.base.object_store.urls import parse_url
 from distlog.cluster.maintenance.archiver import describe_segment
+from distlog.cluster.maintenance.heartbeats import parse_heartbeat
 from distlog.errors import CorruptBatch, InvalidRequest
 from distlog.records.block import Block
 from distlog.state.archive import Archive, ArchivedSegment, decode_archives, encode_archives
@@ -68,6 +69,13 @@ def archive_parsers() -> list[Parser[Any]]:
             partial(parse_key, "cluster"),
             (),
             text_field("/-?&="),
+        ),
+        Parser(
+            "heartbeat of a leader",
+            [b'{"leader":"n1 at host:8400","number":7,"interval_s":60.0,"seen":["1-a","2-b"]}  '],
+            parse_heartbeat,
+            (),
+            changed_bytes,
         ),
         Parser(
             "URL of a store",

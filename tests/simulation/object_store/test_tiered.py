@@ -42,6 +42,7 @@ from distlog.storage.segment_object import object_key
 from tests.simulation import short_journals
 from tests.simulation.object_store.tiered import (
     EVENTS,
+    EXPIRY_S,
     SETTINGS,
     SETTLE_S,
     VALUE,
@@ -116,7 +117,7 @@ def run_schedule(seed: int) -> None:
             await asyncio.sleep(0.1)
         store.fault_rate = 0.0
         store.release()
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(EXPIRY_S + SETTLE_S)
         assert not lost_objects(cluster, store), "a needed object is missing"
         for log in map(log_of, cluster.machines.values()):
             extent = log.reads.extent(EVENTS)
@@ -563,7 +564,7 @@ def test_trim_within_the_archive_is_exact_and_survives_a_restart() -> None:
         await put(log, 10)
         await log.admin.trim_topic(EVENTS, 10)
         await put(log, 11, 12)
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(EXPIRY_S + SETTLE_S)
         assert (list(await times(log)), len(keys(store))) == ([10, 11, 12], 1)
         assert log.reads.extent(EVENTS).remote_end == 12
 

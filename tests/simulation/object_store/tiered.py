@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from distlog.cluster.maintenance.heartbeats import INTERVAL_MIN_S, MISSED_COUNT_MAX
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -22,6 +23,8 @@ SETTINGS = ReplicatedLogSettings(
 # Three such values fill a segment.
 VALUE = bytes(5000)
 SETTLE_S = 4.0
+# A new leader deletes no objects until the heartbeat of the former one has expired.
+EXPIRY_S = MISSED_COUNT_MAX * INTERVAL_MIN_S
 
 
 def simulated(
