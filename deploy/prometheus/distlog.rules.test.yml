@@ -295,6 +295,26 @@ tests:
               runbook: docs/operate/alerts.md#distloghistorylost
       - eval_time: 25m
         alertname: DistlogHistoryLost
+  - name: ClusterCopied
+    interval: 1m
+    input_series:
+      # n2 takes the lead after ten minutes, and needs three more to find the copy.
+      - {series: 'distlog_archive_cluster_copies{job="distlog", instance="n1"}', values: '0x4 1x5 0x19'}
+      - {series: 'distlog_archive_cluster_copies{job="distlog", instance="n2"}', values: '0x13 1x4 0x11'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: DistlogClusterCopied
+      - eval_time: 13m
+        alertname: DistlogClusterCopied
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: distlog
+            exp_annotations:
+              summary: "distlog shares its id and its object store with another running cluster"
+              runbook: docs/operate/alerts.md#distlogclustercopied
+      - eval_time: 25m
+        alertname: DistlogClusterCopied
   - name: BackupOld
     interval: 1m
     input_series:

@@ -142,6 +142,16 @@ groups:
         annotations:
           summary: "the object store of {{ $labels.job }} has lost {{ $value }} archived segments"
           runbook: docs/operate/alerts.md#distloghistorylost
+      - alert: DistlogClusterCopied
+        # A new leader reports 0 until the other cluster has seen it, so this looks back.
+        expr: >-
+          max by (job, namespace, release, shard) (max_over_time(distlog_archive_cluster_copies[5m])) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} shares its id and its object store with another running cluster"
+          runbook: docs/operate/alerts.md#distlogclustercopied
       - alert: DistlogBackupOld
         # A node forgets its backups when it restarts, so this looks back.
         expr: >-

@@ -73,6 +73,7 @@ class Vitals:
             bytes_read=log.reads.served.size,
             object_store_problem=log.archiver.problem or log.reads.remote.problem,
             archive_loss=log.archiver.loss,
+            cluster_copies=log.archiver.copies,
             mirror_problem=mirror_problems(log),
             console_lacks_certificates=is_easier_by_default(self.config) and self.gate.has_users,
         )

@@ -661,6 +661,10 @@ CHAPTERS = (
                 "0 on followers.",
             ),
             _gauge(
+                "archive_cluster_copies",
+                "Other running clusters with the same id and object store; 0 on followers.",
+            ),
+            _gauge(
                 "archive_backlog_bytes",
                 "Bytes of sealed segments that wait for their upload; 0 on followers.",
             ),

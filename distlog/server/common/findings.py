@@ -544,6 +544,16 @@ def _object_store(status: log_pb2.StatusResponse) -> Iterator[Finding]:
             "with `distlog backup restore-history` or from the bucket's versions."
         )
         yield Finding("history", "error", "", f"The object store {loss}.", remedy)
+    for leader in status.vitals.cluster_copies:
+        problem = (
+            f"Another cluster with the same id uses the object store. Its leader is {leader}. "
+            "Neither cluster deletes objects while both run."
+        )
+        remedy = (
+            "Stop the cluster that was started from a copy of the disks. Keep the original "
+            "running until then, or the copy deletes its history."
+        )
+        yield Finding("copy", "error", "", problem, remedy)
 
 
 def _certificates(status: log_pb2.StatusResponse) -> Iterator[Finding]:

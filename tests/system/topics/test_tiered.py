@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import socket
 from pathlib import Path
 
@@ -103,6 +104,34 @@ async def test_history_outlives_the_local_files_and_the_cluster(
         await client.delete_topic("later")
         await until(lambda: has_objects(9), "it deletes its own objects")
     assert segments() == old
+
+
+async def test_booted_copy_and_its_original_report_each_other(make_cluster, store_url):
+    original, copy = (make_cluster(["n1"], "--object-store", store_url, *QUICK) for _ in range(2))
+    original.start()
+    async with Client(original.addresses) as client:
+        await archived(client, "events")
+    await original["n1"].terminate()
+    shutil.copytree(original["n1"].data_dir, copy["n1"].data_dir)
+    for cluster in (original, copy):
+        cluster["n1"].arguments += ["--http-listen", cluster["n1"].http_address]
+        cluster.start()
+        await cluster.leader()
+    async with Client(copy.addresses) as client:
+        await client.delete_topic("events")
+    for node, other in ((original["n1"], copy["n1"]), (copy["n1"], original["n1"])):
+
+        async def is_reported(node=node):
+            _, page = await get(node.http_address, "/metrics")
+            return "\ndistlog_archive_cluster_copies 1" in page
+
+        await until(is_reported, "the leader notices the other cluster")
+        assert other.address in node.says()
+        doctor = await run("doctor", "--server", node.address)
+        assert doctor.status == 4
+        assert f"Its leader is n1 at {other.address}" in " ".join(doctor.output.decode().split())
+    async with Client(original.addresses) as client:
+        assert await read(client) == VALUES
 
 
 def test_runbook_saves_lost_history(make_cluster, store_url, tmp_path):
