@@ -36,6 +36,7 @@ MINUTES ?= 30
 SEEDS ?= 500
 FIRST_SEED ?= 0
 ROUNDS ?= 60
+RUNS ?= 2
 MISSED_MIB ?= 1536
 FRAME_SEEDS ?= 200
 FLOOD_SEEDS ?= 3
@@ -58,7 +59,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-linearizable test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -102,6 +103,10 @@ test: $(VENV)/installed-dev ## run the quick tests, in about five minutes; TESTS
 test-replication: $(VENV)/installed-dev ## run the specification of replication, in about a minute
 	@exec python -m pytest tests/replication -m quick --verbose
 
+test-linearizable: $(VENV)/installed-dev ## let Porcupine judge three real nodes under faults, in about 40 s; RUNS=20 repeats it; needs Go
+	@command -v go >/dev/null || { echo "there is no go on the PATH: install Go 1.22 or newer, which builds the checker"; exit 1; }
+	@exec python -m pytest tests/linearizable --seeds $(RUNS) --first-seed $(FIRST_SEED)
+
 test-fast: $(VENV)/installed-dev ## run only the quick unit tests
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
 
@@ -116,7 +121,7 @@ test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make t
 
 ##@ Search for rare faults
 
-soak: $(VENV)/installed-dev ## try new seeds on all cores for MINUTES=30; ONLY=simulation,fuzz,torture,crash-matrix selects
+soak: $(VENV)/installed-dev ## try new seeds on all cores for MINUTES=30; ONLY=simulation,fuzz,torture,crash-matrix,linearizable selects
 	@exec python -m tests.soak.run --minutes='$(MINUTES)' --only='$(ONLY)'
 
 simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and property tests in full; SEED=17 runs one schedule; ABLATE=all disables each rule

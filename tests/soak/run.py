@@ -26,6 +26,7 @@ KINDS = {
     "fuzz": "tests/fuzz tests/system/http -m seeded",
     "torture": "tests/replication tests/system -m torture",
     "crash-matrix": "tests/crash -m seeded",
+    "linearizable": "tests/linearizable -m seeded",
 }
 TURN_S = 60.0
 # A process hangs if it outlasts its turn by this time.  Usually pytest's timeout comes first.

@@ -109,6 +109,7 @@ PACED = (
     "tests/system/topics/s3_drill.py",
     "tests/clients/test_shards.py",
     "tests/compat/programs/",
+    "tests/linearizable/",
     "tests/support/backup_load.py",
     "tests/unit/client/transport/forwarder.py",
 )
