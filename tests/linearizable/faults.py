@@ -113,7 +113,7 @@ class Faults:
         first = len(calls)
         deadline = time.monotonic() + PROGRESS_TIMEOUT_S
         while not condition([call for call in calls[first:] if call.response.outcome == OK]):
-            assert time.monotonic() < deadline, f"{problem}; the last calls: {calls[-9:]}"
+            assert time.monotonic() < deadline, problem
             time.sleep(POLL_INTERVAL_S)
 
     def _linger(self) -> None:

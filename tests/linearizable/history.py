@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, field
+from pathlib import Path
 
 PARTITIONS = range(2)
 
@@ -85,3 +87,11 @@ class Fault:
 class History:
     calls: list[Call] = field(default_factory=list)
     faults: list[Fault] = field(default_factory=list)
+
+    def save(self, directory: Path) -> Path:
+        """Write the file history.json, and return its path."""
+        directory.mkdir(parents=True, exist_ok=True)
+        path = directory / "history.json"
+        # `dataclasses.asdict` would take longer than the check.
+        path.write_text(json.dumps(self, default=vars))
+        return path

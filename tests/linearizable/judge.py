@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 from pathlib import Path
@@ -21,8 +20,8 @@ ILLEGAL = "Illegal"
 class Judge:
     def __init__(self, directory: Path) -> None:
         """Build the program in `directory`."""
+        self._directory = directory
         self._program = directory / "judge"
-        self._scratch = directory / "history.json"
         build = ["go", "build", "-buildvcs=false", "-o", self._program]
         subprocess.run(build, cwd=SOURCE, check=True, timeout=BUILD_TIMEOUT_S)
 
@@ -33,15 +32,12 @@ class Judge:
             evidence: A directory that gets the history and its picture, unless the history is
                 linearizable.
         """
-        # `dataclasses.asdict` would take longer than the check.
-        text = json.dumps(history, default=vars)
-        self._scratch.write_text(text)
-        picture = self._scratch.with_name("picture.html")
-        command = [self._program, self._scratch, *([picture] if evidence else [])]
-        output = subprocess.check_output(command, text=True, timeout=JUDGE_TIMEOUT_S)
-        verdict = output.strip()
+        picture = self._directory / "picture.html"
+        command = [self._program, history.save(self._directory)]
+        if evidence:
+            command.append(picture)
+        verdict = subprocess.check_output(command, text=True, timeout=JUDGE_TIMEOUT_S).strip()
         if verdict != LINEARIZABLE and evidence:
-            evidence.mkdir(parents=True, exist_ok=True)
-            for file in self._scratch, picture:
-                shutil.move(file, evidence / file.name)
+            history.save(evidence)
+            shutil.move(picture, evidence / picture.name)
         return verdict

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from random import Random
 from threading import Event
 
@@ -25,9 +26,15 @@ def run(
     nodes: Cluster,
     faults: Sequence[Callable[[Faults], None]],
     random: Random,
+    evidence: Path,
     consistency: int = log_pb2.CONSISTENCY_LINEARIZABLE,
 ) -> dict[str, History]:
-    """Return the history of each fault's round, by the fault's name."""
+    """Return the history of each fault's round, by the fault's name.
+
+    If the run cannot finish, it saves the histories below `evidence`.  Without their final read,
+    Porcupine cannot judge them.
+    """
+    rounds = []
     stubs = {name: Stubs(nodes.address_of(name)) for name in nodes.names}
     try:
         rounds = [Round(nodes, stubs, fault, random, consistency) for fault in faults]
@@ -35,6 +42,11 @@ def run(
             round_.run()
         for round_ in rounds:
             round_.read_everything()
+    except BaseException as error:
+        for round_ in rounds:
+            round_.history.save(evidence / round_.name)
+        error.add_note(f"The histories are in {evidence}.")
+        raise
     finally:
         for connection in stubs.values():
             connection.channel.close()

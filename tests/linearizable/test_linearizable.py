@@ -33,14 +33,14 @@ def judge(tmp_path_factory):
 @pytest.mark.seeds(8, sample=2)
 def test_histories_are_linearizable(seed, judge, pytestconfig):
     random = Random(seed)
+    evidence = EVIDENCE / f"seed-{seed}"
     with cluster(3, **SETTINGS) as nodes:
-        histories = run(nodes, random.sample(FAULTS, len(FAULTS)), random)
+        histories = run(nodes, random.sample(FAULTS, len(FAULTS)), random, evidence)
         failures = []
         for name, history in histories.items():
-            evidence = EVIDENCE / f"{seed}-{name}"
-            verdict = judge.verdict(history, evidence)
+            verdict = judge.verdict(history, evidence / name)
             if verdict != LINEARIZABLE:
-                failures.append(f"Porcupine says {verdict}: see {evidence}/picture.html")
+                failures.append(f"Porcupine says {verdict}: see {evidence / name}/picture.html")
         assert not failures, "\n".join(failures)
     counted.of(pytestconfig).figures.append(f"seed {seed}: {figures(histories.values())}")
 
@@ -54,14 +54,17 @@ def test_histories_are_linearizable(seed, judge, pytestconfig):
 
 
 def test_local_reads_are_not_linearizable(judge, tmp_path):
+    evidence = EVIDENCE / "local-reads"
     with cluster(3, **SETTINGS) as nodes:
-        histories = run(nodes, [Faults.cut_follower], Random(0), log_pb2.CONSISTENCY_LOCAL)
+        faults = [Faults.cut_follower]
+        histories = run(nodes, faults, Random(0), evidence, log_pb2.CONSISTENCY_LOCAL)
     (history,) = histories.values()
     assert judge.verdict(history, tmp_path) == ILLEGAL
     assert "cut off n" in (tmp_path / "picture.html").read_text()
     assert "OFFSET_OUT_OF_RANGE" in (tmp_path / "history.json").read_text()
+    # Even local reads return only committed records.
     others = [call for call in history.calls if call.response.outcome != "OFFSET_OUT_OF_RANGE"]
-    assert judge.verdict(History(others), EVIDENCE / "local-reads") == LINEARIZABLE
+    assert judge.verdict(History(others), evidence) == LINEARIZABLE
 
 
 def figures(histories):
