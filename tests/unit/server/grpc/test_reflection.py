@@ -6,7 +6,8 @@ import asyncio
 
 import grpc
 import pytest
-from grpc_reflection.v1alpha import reflection_pb2
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from distlog.errors import InvalidRequest, ShuttingDown
 from tests.support.grpc_server import Serving, refusal, serve
@@ -41,3 +42,19 @@ async def test_stop_ends_reflection_stream(server: Serving) -> None:
         await server.listener.stop()
     refused = await refusal(call.read())
     assert isinstance(refused.error, ShuttingDown)
+
+
+@run_by(serve)
+async def test_each_kind_of_symbol_is_found(server: Serving) -> None:
+    stub = reflection_pb2_grpc.ServerReflectionStub(server.channel)
+
+    async def packages_of(symbol: str) -> list[str]:
+        request = reflection_pb2.ServerReflectionRequest(file_containing_symbol=symbol)
+        (response,) = [response async for response in stub.ServerReflectionInfo(iter([request]))]
+        files = response.file_descriptor_response.file_descriptor_proto
+        return [FileDescriptorProto.FromString(file).package for file in files]
+
+    for name in "Log", "Log.Produce", "Queues.Work", "ProduceRequest.record", "CONSISTENCY_LOCAL":
+        assert await packages_of(f"log.v1.{name}") == ["log.v1"]
+    assert await packages_of("grpc.health.v1.Health.Check") == ["grpc.health.v1"]
+    assert await packages_of("log.v1.Log.Missing") == []
