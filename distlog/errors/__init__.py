@@ -484,7 +484,9 @@ class OutcomeUnknown(DistlogError):
 class OutOfSequence(DistlogError):
     """The producer skipped a sequence, or repeated one that is too old to remember.
 
-    Nothing was written. Send the missing records first.
+    This request wrote nothing. If `actual` is above `expected`, send the missing writes first. If
+    it is below, an earlier request has stored that sequence: continue at `expected`, and do not
+    write the records again with a new producer.
 
     Attributes:
         producer_id: The id that the cluster gave the producer.
@@ -500,6 +502,15 @@ class OutOfSequence(DistlogError):
     producer_id: int
     expected: int
     actual: int
+
+    def __str__(self) -> str:
+        if self.actual >= self.expected:
+            return super().__str__()
+        return (
+            f"producer {self.producer_id} has stored sequence {self.actual} already: continue at "
+            f"{self.expected}. A node recognises a repeat only among a producer's last 16 writes "
+            "to a partition (5 for Kafka's clients), so leave no more than that unanswered"
+        )
 
 
 @dataclass(eq=False)

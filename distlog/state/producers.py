@@ -152,9 +152,11 @@ class ProducerTable:
         # Accept the first unapplied sequence even while later ones are in flight: its first attempt
         # was refused, and this is the retry.
         if sequence != applied and sequence != expected:
-            return OutOfSequence(
-                stamp.producer_id, applied if expected is None else expected, sequence
-            )
+            if expected is not None and sequence > expected:
+                return OutOfSequence(stamp.producer_id, expected, sequence)
+            # A client may take all sequences below the error's `expected` for stored, so appends in
+            # flight must not count.
+            return OutOfSequence(stamp.producer_id, applied, sequence)
         if not position and partition_count >= self._limits.partition_count_max:
             return self._check_partition_count(row, partition_count)
         return None

@@ -79,6 +79,23 @@ def test_gap_error_names_next_sequence() -> None:
     assert (error.producer_id, error.expected, error.actual) == (producer, 1, 2)
 
 
+def test_error_calls_only_applied_sequences_stored() -> None:
+    producers = table()
+    producer = opened(producers)
+    for sequence in range(20):
+        write(producers, ProducerStamp(producer, 0, sequence), sequence)
+
+    def text(sequence: int) -> str:
+        # The sequences 20 and 21 were refused, and 22 to 24 are still in flight.
+        return str(producers.check(ProducerStamp(producer, 0, sequence), TOPIC, expected=25))
+
+    assert "has stored sequence 3 already: continue at 20." in text(3)
+    assert f"last {WINDOW_SEQUENCE_COUNT} writes" in text(3)
+    assert "missing" not in text(3)
+    assert "sent sequence 21 where 20 comes next: send the missing" in text(21)
+    assert "sent sequence 26 where 25 comes next: send the missing" in text(26)
+
+
 def test_sequences_are_per_topic() -> None:
     producers = table()
     producer = opened(producers)
