@@ -4,6 +4,7 @@ package main
 import (
 	"bufio"
 	"context"
+	_ "embed"
 	"fmt"
 	"log"
 	"os"
@@ -14,48 +15,57 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	_ "google.golang.org/grpc/health" // Without this import, Go ignores the config's health checks.
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
 	"google.golang.org/grpc/status"
 )
 
-// NOT_LEADER; no leader, or no connection; OUTCOME_UNKNOWN; no answer; a proxy has cut the call.
-var retried = []codes.Code{codes.FailedPrecondition, codes.Unavailable, codes.Aborted,
+//go:embed log/v1/service-config-idempotent.json
+var serviceConfig string
+var pings = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}
+var retried = []codes.Code{codes.Unavailable, codes.Aborted, codes.FailedPrecondition,
 	codes.DeadlineExceeded, codes.Internal}
 var toLeader = metadata.AppendToOutgoingContext(context.Background(), "distlog-route", "leader")
-var channel *grpc.ClientConn
+var channel = connect()
 
-func connect(attempt int) {
-	address := os.Args[1+attempt%(len(os.Args)-1)]
-	var err error
-	channel, err = grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+func connect() *grpc.ClientConn {
+	var addresses []resolver.Address
+	for _, address := range os.Args[1:] {
+		addresses = append(addresses, resolver.Address{Addr: address})
+	}
+	nodes := manual.NewBuilderWithScheme("nodes")
+	nodes.InitialState(resolver.State{Addresses: addresses})
+	channel, err := grpc.NewClient("nodes:///"+os.Args[1], grpc.WithResolvers(nodes),
+		grpc.WithDefaultServiceConfig(serviceConfig), grpc.WithKeepaliveParams(pings),
+		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		log.Fatal(err)
 	}
+	return channel
 }
 
-// call repeats a request on a new channel, so that a load balancer can choose another node.
+// call tries again when gRPC has given up. On a new channel, a balancer can choose another node.
 func call[Request, Response any](
 	method func(pb.LogClient, context.Context, Request, ...grpc.CallOption) (Response, error),
 	request Request,
 ) Response {
 	for attempt := 1; ; attempt++ {
-		ctx, cancel := context.WithTimeout(toLeader, 5*time.Second)
-		response, err := method(pb.NewLogClient(channel), ctx, request)
-		cancel()
+		response, err := method(pb.NewLogClient(channel), toLeader, request)
 		if err == nil {
 			return response
 		}
-		if attempt == 100 || !slices.Contains(retried, status.Code(err)) {
+		if attempt == 5 || !slices.Contains(retried, status.Code(err)) {
 			log.Fatal(err)
 		}
-		time.Sleep(200 * time.Millisecond)
 		channel.Close()
-		connect(attempt)
+		channel = connect()
 	}
 }
 
 func main() {
-	connect(0)
 	// With a producer id and a sequence number, the leader recognises a repeated request.
 	producer := call(pb.LogClient.OpenProducer, &pb.OpenProducerRequest{})
 	request := &pb.ProduceRequest{ProducerId: producer.ProducerId, ProducerEpoch: producer.Epoch}

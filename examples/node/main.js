@@ -1,43 +1,47 @@
 // Writes each line of the input once, and reads the lines back. Arguments: one or more addresses.
+import { lookup } from "node:dns/promises";
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import grpc from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
 
-const proto = fileURLToPath(new URL("../../proto/log/v1/log.proto", import.meta.url));
+const api = fileURLToPath(new URL("../../proto/log/v1", import.meta.url));
 // A producer id has 64 bits, which a Number would round.
-const definition = loadSync(proto, { longs: String, defaults: true });
+const definition = loadSync(`${api}/log.proto`, { longs: String, defaults: true });
 const { Log } = grpc.loadPackageDefinition(definition).log.v1;
 
-// No leader, or no connection; OUTCOME_UNKNOWN; no answer; a proxy has cut the call.
-const RETRIED = ["UNAVAILABLE", "ABORTED", "DEADLINE_EXCEEDED", "INTERNAL"];
+const OPTIONS = {
+  "grpc.service_config": readFileSync(`${api}/service-config-idempotent.json`, "utf8"),
+  "grpc.keepalive_time_ms": 10_000,
+  "grpc.keepalive_timeout_ms": 3_000,
+  // Without this option, a new channel would reuse the old connections.
+  "grpc.use_local_subchannel_pool": 1,
+};
+const RETRIED = ["UNAVAILABLE", "ABORTED", "FAILED_PRECONDITION", "DEADLINE_EXCEEDED", "INTERNAL"];
 const toLeader = new grpc.Metadata();
 toLeader.set("distlog-route", "leader");
+
 const addresses = process.argv.slice(2);
-let log = connect(0);
-
-function connect(attempt) {
-  // Without this option, a new channel would reuse the old connection.
-  const options = { "grpc.use_local_subchannel_pool": 1 };
-  return new Log(addresses[attempt % addresses.length], grpc.credentials.createInsecure(), options);
+let target = addresses[0];
+if (addresses.length > 1) {
+  const places = addresses.map((address) => address.split(":"));
+  const found = places.map(async ([host, port]) => `${(await lookup(host, 4)).address}:${port}`);
+  target = `ipv4:${await Promise.all(found)}`;
 }
+let log = new Log(target, grpc.credentials.createInsecure(), OPTIONS);
 
-// Repeats a request on a new channel, so that a load balancer can choose another node.
+// Tries again when gRPC has given up. On a new channel, a balancer can choose another node.
 async function call(method, request) {
   for (let attempt = 1; ; attempt++) {
     try {
-      const deadline = Date.now() + 5000;
-      return await promisify(log[method]).call(log, request, toLeader, { deadline });
+      return await promisify(log[method]).call(log, request, toLeader);
     } catch (error) {
-      const [reason] = error.metadata.get("distlog-reason");
-      const isRetried = RETRIED.includes(grpc.status[error.code]) || reason === "NOT_LEADER";
-      if (attempt === 100 || !isRetried) throw error;
+      if (attempt === 5 || !RETRIED.includes(grpc.status[error.code])) throw error;
     }
-    await setTimeout(200);
     log.close();
-    log = connect(attempt);
+    log = new Log(target, grpc.credentials.createInsecure(), OPTIONS);
   }
 }
 

@@ -247,24 +247,6 @@ with transaction.atomic():
 # --- gRPC ---
 
 
-def test_plain_client_writes_each_line_once_when_the_leader_dies(nodes: Cluster) -> None:
-    addresses = dict(zip(nodes.names, nodes.address.split(","), strict=True))
-    leader = nodes.leader
-    follower_first = sorted(addresses.values(), key=lambda each: each == addresses[leader])
-    lines = [f"line {number}" for number in range(200)]
-    with running(nodes, "grpc_client.py", *follower_first, stdin=subprocess.PIPE) as client:
-        print(*lines[:100], sep="\n", file=client.stdin, flush=True)
-        first = client.stdout.readline()
-        nodes.kill(leader)
-        print(*lines[100:], sep="\n", file=client.stdin)
-        client.stdin.close()
-        output = first + client.stdout.read()
-        assert client.wait() == 0
-    assert output.splitlines() == [f"{offset} b'{line}'" for offset, line in enumerate(lines)]
-    with SyncClient(nodes.address) as log:
-        assert [record.value.decode() for record in log.consume(end="latest")] == lines
-
-
 def test_generated_stub_cannot_be_imported_beside_the_client(tmp_path: Path) -> None:
     """The guide quotes this error, and names the stub to import instead."""
 

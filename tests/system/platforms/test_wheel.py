@@ -96,6 +96,8 @@ def test_wheel_has_generated_code_types_and_proto(
         "distlog/py.typed",
         "distlog/api/log/v1/log_pb2.py",
         "distlog/api/log/v1/log_pb2.pyi",
+        "distlog/api/log/v1/service-config.json",
+        "distlog/api/log/v1/service-config-idempotent.json",
     } <= names
     assert proto == (ROOT / "proto/log/v1/log.proto").read_bytes()
 

@@ -104,8 +104,12 @@ class LogServicer:
 
     def ProduceStream(self, request_iterator, context):
         """Appends records in the order of the requests. You may send requests without waiting for their
-        responses, which come in the same order. The node stops reading while 16 requests or 32 MiB are
-        unanswered.
+        responses, which come in the same order. The node stops reading while it has 16 requests or
+        32 MiB to answer.
+
+        With a producer id, send at most 16 requests of a partition before you read their responses.
+        gRPC buffers responses, so the node does not enforce this. If the stream breaks, the node
+        recognises only the last 16 repeats: see ProduceRequest.sequence.
 
         The errors are those of Produce. The first refused request ends the stream, after the responses
         to all earlier requests. If the node refuses a request on arrival, it writes no later one. But
@@ -145,7 +149,8 @@ class LogServicer:
 
         A refused batch does not end the stream: its response has `error` set, so check that field.
         Later batches of the same producer and partition then fail with OUT_OF_SEQUENCE until you send
-        the refused batch again. Later batches without a producer are written.
+        the refused batch again. Later batches without a producer are written. As in ProduceStream, a
+        producer must itself limit its unanswered requests to 16 for each partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2989,6 +2994,9 @@ class QueuesServicer:
     def Work(self, request_iterator, context):
         """Opens the stream of one worker. The first request joins the queue. Each request can ask for
         jobs, report outcomes and renew locks. The responses carry jobs and confirmations.
+
+        By default, a queue that this call creates also delivers the records of aborted transactions.
+        JoinQueue.configs has the setting that prevents this.
 
         If the stream breaks, the worker keeps its locks for 3 s. To continue, open a new stream with
         the same member id, list your jobs in `held`, and repeat the unconfirmed outcomes. The node
