@@ -103,7 +103,7 @@ test: $(VENV)/installed-dev ## run the quick tests, in about five minutes; TESTS
 test-replication: $(VENV)/installed-dev ## run the specification of replication, in about a minute
 	@exec python -m pytest tests/replication -m quick --verbose
 
-test-linearizable: $(VENV)/installed-dev ## let Porcupine judge three real nodes under faults, in about 40 s; RUNS=20 repeats it; needs Go
+test-linearizable: $(VENV)/installed-dev ## let Porcupine judge three real nodes under faults, in under a minute; RUNS=20 repeats it; needs Go
 	@command -v go >/dev/null || { echo "there is no go on the PATH: install Go 1.22 or newer, which builds the checker"; exit 1; }
 	@exec python -m pytest tests/linearizable --seeds $(RUNS) --first-seed $(FIRST_SEED)
 

@@ -59,17 +59,23 @@ class Client:
         # The producer's write that must be acknowledged before the next one.
         self._pending: Request | None = None
 
-    def run(self, stop: Event) -> None:
-        """Make calls until `stop` is set."""
+    def run(self, stop: Event, *, only_reads: bool) -> None:
+        """Make calls until `stop` is set.
+
+        Args:
+            only_reads: Whether to ask only for the node's own answers.  The other clients of a node
+                that is cut off spend most of their time in relayed calls that hang.
+        """
         pause_s = 0.0
         while not stop.wait(pause_s):
-            request = self._draw()
+            request = self._draw_read() if only_reads else self._draw()
             needs_leader = request.is_write or request.method == "FetchOffsets"
+            may_relay = needs_leader and not only_reads
             response = self._call(
                 request,
                 timeout_s=self._random.choice(TIMEOUTS_S),
                 # Without the relay, only a node that believes that it leads may answer.
-                relayed=needs_leader and self._random.random() < 0.8,
+                relayed=may_relay and self._random.random() < 0.8,
             )
             self._learn(request, response)
             if response.outcome in (REFUSED, UNKNOWN):
@@ -121,12 +127,18 @@ class Client:
             self._idempotent_append: 3,
             self._repeat: 1,
             self._commit_offsets: 1,
-            self._consume: 4,
-            partial(Request, "DescribeTopic"): 3,
-            partial(Request, "FetchOffsets"): 2,
+            self._draw_read: 6,
         }
         (draw,) = self._random.choices(list(weights), list(weights.values()))
         return draw()
+
+    def _draw_read(self) -> Request:
+        method = self._random.choice(("Consume", "DescribeTopic", "FetchOffsets"))
+        if method != "Consume":
+            return Request(method)
+        partition = self._random.choice(PARTITIONS)
+        offset = max(0, self._ends[partition] + self._random.randint(-3, 6))
+        return Request(method, partition, offset)
 
     def _append(self) -> Request:
         """Draw a record, a batch or a transaction, without a condition or a producer id."""
@@ -163,11 +175,6 @@ class Client:
 
     def _commit_offsets(self) -> Request:
         return Request("CommitOffsets", commit=self._commit())
-
-    def _consume(self) -> Request:
-        partition = self._random.choice(PARTITIONS)
-        offset = max(0, self._ends[partition] + self._random.randint(-3, 6))
-        return Request("Consume", partition, offset)
 
     def _batch(self, partition: int, count_max: int) -> Append:
         count = self._random.randint(1, count_max)

@@ -88,31 +88,47 @@ class Faults:
                         continue
                 self.await_writes()
 
+    def cut_local_reader(self) -> None:
+        """Cut a follower off until it has denied a record.  Only a local read does that."""
+        follower = self._follower()
+        with self._cut(follower):
+            self.await_writes()
+            start_ns = time.monotonic_ns()
+
+            def has_denied(calls: list[Call]) -> bool:
+                late = (
+                    call for call in calls if call.node == follower and call.start_ns > start_ns
+                )
+                return any(call.response.outcome == "OFFSET_OUT_OF_RANGE" for call in late)
+
+            self._await(has_denied, "the follower serves no local reads")
+
     # --- Waiting ---
 
     def await_writes(self) -> None:
         """Wait until the cluster has acknowledged further writes."""
 
-        def has_progress(answered: list[Call]) -> bool:
-            return sum(call.request.is_write for call in answered) >= PROGRESS_WRITE_COUNT
+        def has_progress(calls: list[Call]) -> bool:
+            writes = [call for call in successful(calls) if call.request.is_write]
+            return len(writes) >= PROGRESS_WRITE_COUNT
 
         self._await(has_progress, "the cluster acknowledges no writes")
 
     def await_all_nodes(self) -> None:
         """Wait until each node has confirmed a read with the leader."""
 
-        def have_all_answered(answered: list[Call]) -> bool:
-            nodes = {call.node for call in answered if call.request.method == "DescribeTopic"}
-            return nodes == set(self._nodes.names)
+        def have_all_answered(calls: list[Call]) -> bool:
+            reads = [call for call in successful(calls) if call.request.method == "DescribeTopic"]
+            return {call.node for call in reads} == set(self._nodes.names)
 
         self._await(have_all_answered, "a node serves no reads")
 
     def _await(self, condition: Callable[[list[Call]], bool], problem: str) -> None:
-        """Wait until the successful calls from now on fulfil a condition."""
+        """Wait until the calls that end from now on fulfil a condition."""
         calls = self._history.calls
         first = len(calls)
         deadline = time.monotonic() + PROGRESS_TIMEOUT_S
-        while not condition([call for call in calls[first:] if call.response.outcome == OK]):
+        while not condition(calls[first:]):
             assert time.monotonic() < deadline, problem
             time.sleep(POLL_INTERVAL_S)
 
@@ -151,6 +167,10 @@ class Faults:
         start_ns = time.monotonic_ns()
         yield
         self._history.faults.append(Fault(name, start_ns, time.monotonic_ns()))
+
+
+def successful(calls: list[Call]) -> list[Call]:
+    return [call for call in calls if call.response.outcome == OK]
 
 
 FAULTS = (

@@ -19,7 +19,7 @@ from tests.linearizable.history import PARTITIONS, History
 # Nodes sync as in production.  They restart from checkpoints, and read from several segments.
 SETTINGS = {"durability": "fsync", "checkpoint_interval_s": 2}
 SEGMENT_RECORD_COUNT = 100
-CLIENTS_PER_NODE = 3
+WRITERS_PER_NODE = 3
 
 
 def run(
@@ -66,7 +66,6 @@ class Round:
     ) -> None:
         self.name = fault.__name__
         self.history = History()
-        self._nodes = nodes
         self._fault = fault
         self._faults = Faults(nodes, self.history, random)
         with SyncClient(nodes.address) as log:
@@ -75,18 +74,23 @@ class Round:
                 partition_count=len(PARTITIONS),
                 segment_record_count_max=SEGMENT_RECORD_COUNT,
             )
-        self._clients = []
-        for number, node in enumerate(nodes.names * CLIENTS_PER_NODE):
+        clients = []
+        for number, node in enumerate(nodes.names * (1 + WRITERS_PER_NODE)):
             caller = Caller(self.name, stubs[node].open_producer(), consistency)
             own_random = Random(random.random())
-            client = Client(number, node, stubs[node], caller, self.history, own_random)
-            self._clients.append(client)
+            clients.append(Client(number, node, stubs[node], caller, self.history, own_random))
+        # Each node has one client that only reads.
+        self._readers = clients[: len(nodes.names)]
+        self._writers = clients[len(nodes.names) :]
 
     def run(self) -> None:
         """Let the clients run before, during and after the fault."""
         stop = Event()
-        with ThreadPoolExecutor(len(self._clients)) as threads:
-            running = [threads.submit(client.run, stop) for client in self._clients]
+        with ThreadPoolExecutor(len(self._readers) + len(self._writers)) as threads:
+            running = [
+                threads.submit(client.run, stop, only_reads=client in self._readers)
+                for client in (*self._readers, *self._writers)
+            ]
             try:
                 self._faults.await_writes()
                 self._fault(self._faults)
@@ -99,5 +103,5 @@ class Round:
 
     def read_everything(self) -> None:
         """Make the final read at each node."""
-        for client in self._clients[: len(self._nodes.names)]:
+        for client in self._readers:
             client.read_everything()

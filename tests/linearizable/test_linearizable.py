@@ -56,7 +56,7 @@ def test_histories_are_linearizable(seed, judge, pytestconfig):
 def test_local_reads_are_not_linearizable(judge, tmp_path):
     evidence = EVIDENCE / "local-reads"
     with cluster(3, **SETTINGS) as nodes:
-        faults = [Faults.cut_follower]
+        faults = [Faults.cut_local_reader]
         histories = run(nodes, faults, Random(0), evidence, log_pb2.CONSISTENCY_LOCAL)
     (history,) = histories.values()
     assert judge.verdict(history, tmp_path) == ILLEGAL
