@@ -3,7 +3,8 @@
     --oidc-keys, or the issuer's discovery document -> worker -> parse_keys -> IssuerKeys.find
 
 A node fetches the keys at its start, periodically, and when no known key has signed a token.
-If a fetch fails, the node keeps the old keys.
+If a fetch fails, the node keeps the old keys.  A key that a fetch lacks is *missing*, and stays in
+force until later fetches have confirmed that: a cache or a replica of the issuer may lag.
 """
 
 from __future__ import annotations
@@ -53,6 +54,10 @@ REFRESH_S = 300.0
 RETRY_S = 5.0
 # The shortest pause between two fetches that unknown keys cause.
 LOOKUP_PAUSE_S = 60.0
+# A key from a URL is withdrawn when all fetches have lacked it for this long.
+WITHDRAWAL_DELAY_S = 10.0
+# The pause between those fetches.  Each may reach another replica of the issuer.
+CONFIRMATION_PAUSE_S = 1.0
 FILE_PAUSE_S = 1.0
 # A login waits this long for a fetch.  Clients give up an attempt after 5 s.
 WAIT_S = 3.0
@@ -61,6 +66,8 @@ FAILED = "failed"
 TOKEN_FLAG = "--oidc-token-file"
 # The characters that an HTTP header can carry.  For others, Python's error would quote the token.
 OWN_TOKEN = re.compile(r"[!-~]+")
+# A key's `public_text`, its id, and one of its algorithms.
+KeyEntry = tuple[str, str | None, str]
 
 
 class NoSigningKey(ValueError):
@@ -76,6 +83,7 @@ class KeySource:
     fetch: Callable[[], bytes]
     refresh_s: float = REFRESH_S
     lookup_pause_s: float = LOOKUP_PAUSE_S
+    withdrawal_delay_s: float = 0.0
 
 
 class IssuerKeys:
@@ -89,6 +97,8 @@ class IssuerKeys:
         # One entry for each pair of a key and an algorithm.  A change replaces the whole list.
         self.keys: list[jwt.PyJWK] = []
         self.count = 0
+        # For each missing entry of `keys`: when a fetch first lacked it, on the monotonic clock.
+        self._missing_since_s: dict[KeyEntry, float] = {}
         # The `public_text` of each key.
         self.published: frozenset[str] = frozenset()
         # Called when the keys may have changed.
@@ -144,13 +154,12 @@ class IssuerKeys:
         source = self._source
         try:
             document = await self._worker.submit(source.fetch)
-            if document != self._document:
-                self._replace(parse_keys(document), document)
-                logger.info("loaded the issuer's keys source=%s keys=%d", source.name, self.count)
+            if document != self._document or self._missing_since_s:
+                self._adopt(parse_keys(document), document)
         except ValueError as error:
             if isinstance(error, NoSigningKey):
                 # The issuer has withdrawn all its keys, perhaps because they were stolen.
-                self._replace([], b"")
+                self._adopt([], b"")
             if not self.problem:
                 logger.warning(
                     "cannot fetch the issuer's keys: check the issuer and --oidc-keys source=%s "
@@ -166,15 +175,37 @@ class IssuerKeys:
         finally:
             self._fetching = None
         self.fetch_counts[FAILED if self.problem else FETCHED] += 1
-        pause_s = min(RETRY_S, source.refresh_s) if self.problem else source.refresh_s
+        pause_s = source.refresh_s
+        if self.problem:
+            pause_s = min(RETRY_S, pause_s)
+        elif self._missing_since_s:
+            pause_s = CONFIRMATION_PAUSE_S
         self._next_fetch_s = self._clock.monotonic() + pause_s
 
-    def _replace(self, keys: list[jwt.PyJWK], document: bytes) -> None:
-        self.keys = keys
+    def _adopt(self, fetched: list[jwt.PyJWK], document: bytes) -> None:
+        """Take new keys at once, and drop missing ones after the source's delay."""
+        now_s = self._clock.monotonic()
+        old = {_entry_of(key): key for key in self.keys}
+        new = {_entry_of(key): key for key in fetched}
+        missing_since_s = {}
+        for entry, key in old.items():
+            since_s = self._missing_since_s.get(entry, now_s)
+            if entry not in new and now_s - since_s < self._source.withdrawal_delay_s:
+                missing_since_s[entry] = since_s
+                new[entry] = key
+        self._missing_since_s = missing_since_s
         self._document = document
-        self.count = len({key.key_id for key in keys})
-        self.published = frozenset(map(public_text, keys))
+        if new.keys() == old.keys():
+            return
+        self.keys = list(new.values())
+        self.count = len({key.key_id for key in self.keys})
+        self.published = frozenset(map(public_text, self.keys))
+        logger.info("loaded the issuer's keys source=%s keys=%d", self._source.name, self.count)
         self.changed.notify()
+
+
+def _entry_of(key: jwt.PyJWK) -> KeyEntry:
+    return public_text(key), key.key_id, key.algorithm_name
 
 
 def public_text(key: jwt.PyJWK) -> str:
@@ -202,15 +233,29 @@ def _signing_keys(member: dict[str, Any]) -> list[jwt.PyJWK]:
 
     Return [] if the member cannot be used: issuers also publish encryption keys, and newer kinds.
     """
+    if not _is_for_signatures(member):
+        return []
     public = {name: member[name] for name in PUBLIC_MEMBERS if isinstance(member.get(name), str)}
     keys = []
     for algorithm in ALGORITHMS.get(public.get("kty", ""), ()):
-        if member.get("use", "sig") == "sig" and member.get("alg", algorithm) == algorithm:
+        if member.get("alg", algorithm) == algorithm:
             with contextlib.suppress(jwt.PyJWTError, KeyError, ValueError):
                 key = jwt.PyJWK(public, algorithm)
                 if public["kty"] != "RSA" or key.key.key_size >= RSA_BITS_MIN:
                     keys.append(key)
     return keys
+
+
+def _is_for_signatures(member: dict[str, Any]) -> bool:
+    """Tell whether a key's `use` and `key_ops` allow signatures (RFC 7517, 4.2 and 4.3)."""
+    if member.get("use", "sig") != "sig":
+        return False
+    operations = member.get("key_ops")
+    if operations is None:
+        return True
+    listed = operations if isinstance(operations, list) else [operations]
+    # Some issuers publish a public key with the operation of its private key.
+    return "verify" in listed or "sign" in listed
 
 
 def _object_in(document: bytes) -> dict[str, Any]:
@@ -277,7 +322,7 @@ def url_source(
         keys, _ = _get(context, clock, keys_url(document, issuer), token)
         return keys
 
-    return KeySource(url or discovery, fetch)
+    return KeySource(url or discovery, fetch, withdrawal_delay_s=WITHDRAWAL_DELAY_S)
 
 
 def _own_token(path: str | None) -> str:

@@ -37,8 +37,11 @@ def key_set(*keys: Any) -> bytes:
     return json.dumps(KeySet(list(keys)).as_dict(private=False)).encode()
 
 
-def tokens_of(clock: Clock, fetch: Any = lambda: key_set(KEY), **claims: str) -> Tokens:
-    keys = IssuerKeys(KeySource("the test", fetch), InlineWorker(), clock)
+def tokens_of(
+    clock: Clock, fetch: Any = lambda: key_set(KEY), withdrawal_delay_s: float = 0, **claims: str
+) -> Tokens:
+    source = KeySource("the test", fetch, withdrawal_delay_s=withdrawal_delay_s)
+    keys = IssuerKeys(source, InlineWorker(), clock)
     return Tokens(TokenSettings(ISSUER, AUDIENCE, **claims), keys, clock)
 
 

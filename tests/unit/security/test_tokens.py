@@ -25,6 +25,7 @@ from distlog.security.issuer_keys import (
     LOOKUP_PAUSE_S,
     REFRESH_S,
     RETRY_S,
+    WITHDRAWAL_DELAY_S,
     file_source,
     parse_keys,
     url_source,
@@ -279,6 +280,74 @@ async def test_last_key_can_be_withdrawn(clock):
     await pass_time(RETRY_S + 2)
     await tokens.check(token)
     watching.cancel()
+
+
+def test_only_a_url_waits_before_a_withdrawal(tmp_path):
+    path = tmp_path / "keys.json"
+    path.write_bytes(key_set(KEY))
+    assert file_source(DiskFileReader(), str(path)).withdrawal_delay_s == 0
+    source = url_source("https://issuer.example", None, None, SystemClock())
+    assert source.withdrawal_delay_s == WITHDRAWAL_DELAY_S
+
+
+@pytest.mark.parametrize("has_other_key", [True, False])
+@run_by(on_virtual_time)
+async def test_key_goes_only_when_all_fetches_have_lacked_it(clock, *, has_other_key):
+    others = [ECKey.generate_key(auto_kid=True)] if has_other_key else []
+    complete = key_set(KEY, *others)
+    outdated = json.dumps({"keys": [each.as_dict(private=False) for each in others]}).encode()
+    documents = [complete]
+    tokens = tokens_of(clock, lambda: documents[-1], WITHDRAWAL_DELAY_S)
+    watching = asyncio.create_task(tokens.keys.watch())
+    key = (await tokens.check(signed())).key
+
+    async def is_in_force_after_lacking(seconds: float) -> bool:
+        documents.append(outdated)
+        await tokens.keys._begin_fetch()
+        await pass_time(seconds)
+        return key in tokens.keys.published
+
+    for _ in range(3):
+        assert await is_in_force_after_lacking(WITHDRAWAL_DELAY_S - 1)
+        documents.append(complete)
+        await pass_time(RETRY_S + 2)
+    assert not await is_in_force_after_lacking(WITHDRAWAL_DELAY_S + RETRY_S)
+    with pytest.raises((NotAuthenticated, TokenKeyMissing)):
+        await tokens.check(signed())
+    watching.cancel()
+
+
+@run_by(on_virtual_time)
+async def test_each_missing_key_has_its_own_delay(clock):
+    old, new = (ECKey.generate_key(auto_kid=True) for _ in "ab")
+    issuer = Published(old, KEY, new)
+    tokens = tokens_of(clock, issuer, WITHDRAWAL_DELAY_S)
+    watching = asyncio.create_task(tokens.keys.watch())
+    await tokens.check(signed())
+    issuer.keys = (KEY, new)
+    await tokens.keys._begin_fetch()
+    await pass_time(WITHDRAWAL_DELAY_S - 1)
+    issuer.keys = (KEY,)
+    await pass_time(4)
+    assert {key.key_id for key in tokens.keys.keys} == {KEY.kid, new.kid}
+    await pass_time(WITHDRAWAL_DELAY_S)
+    assert tokens.keys.count == 1
+    fetch_count = issuer.fetch_count
+    await pass_time(REFRESH_S / 2)
+    assert issuer.fetch_count == fetch_count
+    watching.cancel()
+
+
+def test_key_ops_must_allow_signatures():
+    def count_with(operations) -> int:
+        member = {**KEY.as_dict(private=False), "kid": "other", "key_ops": operations}
+        keys = parse_keys(json.dumps({"keys": [KEY.as_dict(private=False), member]}).encode())
+        return len({key.key_id for key in keys})
+
+    for operations in (None, ["verify"], ["sign"], ["encrypt", "verify"], "verify"):
+        assert count_with(operations) == 2
+    for operations in ([], ["encrypt", "wrapKey"], "encrypt", "do not verify", {}, [["verify"]]):
+        assert count_with(operations) == 1
 
 
 def test_node_outlasts_an_issuer_that_is_down(caplog):

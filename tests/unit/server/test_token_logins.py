@@ -269,19 +269,25 @@ async def work_and_write(client):
     await client.produce(b"second")
 
 
+@pytest.mark.parametrize("is_young", [False, True], ids=["old", "young"])
 @pytest.mark.parametrize("use", [write_singly, write_by_producer, read_and_write, work_and_write])
 @run_by(run)
-async def test_token_of_a_withdrawn_key_is_replaced(ports: Ports, *, use):
+async def test_token_of_a_withdrawn_key_is_replaced(ports: Ports, *, use, is_young):
     calls = []
 
     def fetch() -> str:
         calls.append(None)
-        return token(time.time() - NOW_S + 3600, key=ports.published[0])
+        issued_s = NOW_S + 600 if is_young else NOW_S
+        return token(time.time() - NOW_S + 3600, key=ports.published[0], iat=issued_s)
 
     ports.node.put_rules([Permission("oidc:alice", "*", "*")])
     async with ports.client(token=fetch) as client:
         await client.produce(b"first")
         await ports.publish(OTHER_KEY)
+        # The node cannot yet tell whether a young token's key is withdrawn, or new.
+        ports.clock.now_ms += 1000
+        await ports.tokens.keys.look_up()
+        ports.clock.now_ms += 1000
         await use(client)
     assert len(calls) == 2
     assert ports.node.high_watermark() == 2
