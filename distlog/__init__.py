@@ -16,10 +16,17 @@ Attributes:
     Headers: The type of a record's headers: pairs of name and value, in order.  Names may repeat.
 """
 
+import logging as _logging
+import weakref as _weakref
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 from distlog.base.version import __version__ as __version__
+
+# At the exit, finalizers close the clients.  Exit hooks run in reverse order, and the first
+# finalizer registers the hook for all.  So clients stay open for the hooks that the program
+# registers from now on, and can still log when they close.
+_weakref.finalize(_logging, int).detach()
 
 if TYPE_CHECKING:
     from distlog import testing as testing

@@ -56,6 +56,14 @@ def send_at_exit():
     threading.stack_size(1 << 60)
 
 
+def acknowledge_at_exit():
+    """The hook is older than the first connection."""
+    atexit.register(lambda: app.message.ack())
+    send()
+    app.inbox = app.connection().SimpleQueue("celery")
+    app.message = app.inbox.get(timeout=30)
+
+
 def send_in_traces():
     from opentelemetry import trace
     from opentelemetry.sdk.trace import TracerProvider

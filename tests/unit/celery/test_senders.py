@@ -18,6 +18,7 @@ pytestmark = pytest.mark.slow
         ("acknowledge_in_child", 0),
         ("send_from_finalizer", 2),
         ("send_at_exit", 1),
+        ("acknowledge_at_exit", 0),
         ("send_in_traces", 2),
     ],
 )

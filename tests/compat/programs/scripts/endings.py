@@ -45,6 +45,14 @@ def hook_opens_its_own_client():
     last_hooks.append(hook)
 
 
+def hook_is_older_than_its_client():
+    import distlog
+
+    atexit.register(lambda: log.produce(TOPIC, b"from the hook"))
+    log = distlog.SyncClient()
+    log.produce(TOPIC, b"first")
+
+
 def hook_closes_a_failing_client():
     log = holding_client("missing")
     last_hooks.append(lambda: close_and_tell(log))
