@@ -625,8 +625,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         The node would refuse an EndTxn on such a connection, and KafkaJS cannot recover from that.
         """
         caller = self._caller
-        transactions = self._context.log.transactions
-        if caller and caller.may_be_kafkajs and transactions.is_outdated(caller.connection_number):
+        if caller is None or not caller.may_be_kafkajs or caller.acts_like_aiokafka:
+            return
+        if self._context.log.transactions.is_outdated(caller.connection_number):
             self._end_after_login()
 
     def _end_after_login(self) -> None:
@@ -821,6 +822,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not self._context.log.is_cut_off:
             self._led_at_s = now_s
         is_outdated = self._sends_away(now_s) or (caller is not None and caller.is_node_stale)
+        if caller is not None and caller.acts_like_aiokafka:
+            is_outdated = False
         if self.is_idle and now_s - self._active_at_s >= self._limits.idle_timeout_s:
             # Clients expect idle connections to close, and connect again later.
             self.end()

@@ -13,9 +13,12 @@ import pytest
 
 from distlog.cluster.peers import LOST_LISTED_S
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.server.kafka.apis.find_coordinator import GROUP, TRANSACTION
 from distlog.server.kafka.connection import MEMBER_NOTICE_S
+from distlog.server.kafka.handling.caller import AIOKAFKA_METADATA_VERSION
 from distlog.server.kafka.messages.api_versions import API_VERSIONS
 from distlog.server.kafka.messages.find_coordinator import FIND_COORDINATOR
+from distlog.server.kafka.messages.metadata import METADATA
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
@@ -87,23 +90,56 @@ async def test_cut_off_node_names_all_members_and_closes(cluster, *, fault):
     assert not healed.is_closed
 
 
-@run_by(simulated)
-async def test_cut_off_node_does_not_deny_the_coordinator(cluster):
-    await wait_for_leader(cluster)
-    lost = cluster.leader()
-    port = await port_of(lost)
-    asking = request(FIND_COORDINATOR.key, 1, {"key": "g"})
-    assert await (await port.connect()).call(asking)
-    cut_off(cluster, lost)
-    await asyncio.sleep(NOTICED_S)
-    assert not await (await port.connect()).call(asking)
-
-
 async def connect_as(port, name, version):
     connection = await port.connect()
     software = {"client_software_name": name, "client_software_version": version}
     assert await connection.call(request(API_VERSIONS.key, 3, software))
     return connection
+
+
+@run_by(simulated)
+async def test_cut_off_node_denies_the_coordinator_to_all_but_librdkafka(cluster):
+    await wait_for_leader(cluster)
+    lost = cluster.leader()
+    port = await port_of(lost)
+    asking = request(FIND_COORDINATOR.key, 1, {"key": "g"})
+    cut_off(cluster, lost)
+    await asyncio.sleep(NOTICED_S)
+    assert not await (await connect_as(port, "librdkafka", "2.16.2")).call(asking)
+    for software in ("kgo", "1.22.3"), ("kafka-python", "2.2.15"):
+        connection = await connect_as(port, *software)
+        answer = read_response(FIND_COORDINATOR.key, 1, await connection.call(asking))
+        assert answer.error_code == Code.COORDINATOR_NOT_AVAILABLE
+        await asyncio.sleep(0.1)
+        assert connection.is_closed
+
+
+@run_by(simulated)
+async def test_aiokafka_keeps_its_connections_without_a_majority(cluster):
+    """It may send a FindCoordinator on any of them, at any moment."""
+    await wait_for_leader(cluster)
+    last = followers(cluster)[0]
+    port = await port_of(last)
+
+    async def connect_without_name(metadata_version):
+        connection = await port.connect()
+        assert await connection.call(request(API_VERSIONS.key, 0, {}))
+        if metadata_version:
+            assert await connection.call(request(METADATA.key, metadata_version, {"topics": []}))
+        return connection
+
+    kept = [await connect_without_name(each) for each in (None, AIOKAFKA_METADATA_VERSION)]
+    # Those of librdkafka before 1.4, and of KafkaJS.
+    closed = [await connect_without_name(each) for each in (2, 6)]
+    for machine in set(cluster.used()) - {last}:
+        machine.kill()
+    for key_type in (GROUP, TRANSACTION):
+        await asyncio.sleep(NOTICED_S)
+        asking = request(FIND_COORDINATOR.key, 1, {"key": "x", "key_type": key_type})
+        for connection in kept:
+            answer = read_response(FIND_COORDINATOR.key, 1, await connection.call(asking))
+            assert answer.error_code == Code.COORDINATOR_NOT_AVAILABLE
+    assert all(each.is_closed for each in closed)
 
 
 @run_by(simulated)
@@ -127,8 +163,6 @@ async def test_only_members_of_kafka_python_stay_without_a_majority(cluster):
     assert producer.is_closed
     await asyncio.sleep(FORGOTTEN_S)
     assert await member.call(asking)
-    for software in ("librdkafka", "2.16.2"), ("kafka-python", "2.2.15"):
-        assert not await (await connect_as(port, *software)).call(asking)
 
 
 @run_by(simulated)
@@ -139,7 +173,16 @@ async def test_node_that_starts_cut_off_gives_no_list(cluster):
     cut_off(cluster, lost)
     await lost.start()
     await asyncio.sleep(FORGOTTEN_S)
-    assert await listing_at(lost) is None
+    port = await port_of(lost)
+    assert await listing(await connect_as(port, "librdkafka", "2.16.2"), "default") is None
+    # aiokafka ignores a response without brokers.  At its start, it must try its next address.
+    connection = await port.connect()
+    running = request(METADATA.key, AIOKAFKA_METADATA_VERSION, {"topics": [{"name": "default"}]})
+    answer = read_response(METADATA.key, AIOKAFKA_METADATA_VERSION, await connection.call(running))
+    assert not answer.brokers
+    assert not await connection.call(
+        request(METADATA.key, AIOKAFKA_METADATA_VERSION, {"topics": []})
+    )
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "cut"])

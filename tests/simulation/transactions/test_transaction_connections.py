@@ -58,17 +58,21 @@ async def state_of(cluster: SimulatedCluster) -> tuple[int, TransactionState]:
 
 
 @run_by(simulated)
-async def test_new_leader_closes_connections_of_unnamed_clients(cluster: SimulatedCluster) -> None:
+async def test_new_leader_closes_only_connections_of_kafkajs(cluster: SimulatedCluster) -> None:
     log = await wait_for_leader(cluster)
     ports = Ports(cluster)
     first = await ports.connect(cluster.leader())
     successor = followers(cluster)[0]
     await begin(first, producer := await opened(first))
-    unnamed = await ports.connect(successor)
     java = await named(await ports.connect(successor), "apache-kafka-java")
+    kafkajs = await ports.connect(successor)
+    await ask(kafkajs, "ApiVersions", 2)
+    # It may be searching for the coordinator on this connection.
+    aiokafka = await ports.connect(successor)
+    await ask(aiokafka, "ApiVersions", 0)
     await log.admin.transfer_leadership(successor.name)
     await asyncio.sleep(0.1)
-    assert (unnamed.is_closed, java.is_closed) == (True, False)
+    assert (kafkajs.is_closed, java.is_closed, aiokafka.is_closed) == (True, False, False)
     assert await commit(java, producer) == Code.NOT_COORDINATOR
     assert await commit(await ports.connect(successor), producer) == Code.NONE
 

@@ -63,6 +63,7 @@ async def api_versions(
     code = Code.NONE if request.is_supported else Code.UNSUPPORTED_VERSION
     software = f"{body.client_software_name} {body.client_software_version}"
     request.caller.software = software.strip()[:SOFTWARE_SIZE_MAX]
+    request.caller.api_versions_version = request.version
     # Announce topic UUIDs only if all members have them.  Otherwise Java's producer would take the
     # zero UUID from an older node's Metadata, send it to this node, and hang.
     lowered = {} if _all_support(context, TOPIC_IDS_LEVEL) else LAST_BY_NAME

@@ -34,10 +34,15 @@ async def find_coordinator(
 ) -> FindCoordinatorResponse | Parts:
     code, problem, broker = _coordinator(context, request, body.key_type)
     is_missing = code == Code.COORDINATOR_NOT_AVAILABLE
-    request.caller.awaits_coordinator = is_missing and body.key_type == GROUP
-    if is_missing and context.log.is_cut_off and not request.caller.needs_live_broker:
-        # After that code, librdkafka would drop the coordinator that another node has named.
-        return hang_up(context, request, CUT_OFF)
+    caller = request.caller
+    caller.awaits_coordinator = is_missing and body.key_type == GROUP
+    if is_missing and context.log.is_cut_off:
+        if caller.is_librdkafka:
+            # After that code, librdkafka would drop the coordinator that another node has named.
+            return hang_up(context, request, CUT_OFF)
+        # Other clients take a missing response for an error.  They pause after this one, so it is
+        # a safe moment to send them to another node.
+        request.closes_connection = not (caller.needs_live_broker or caller.acts_like_aiokafka)
     found: dict[str, Any] = {
         "error_code": request.note(code),
         "error_message": problem,

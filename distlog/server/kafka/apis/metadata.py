@@ -11,6 +11,7 @@ from distlog.errors import DistlogError
 from distlog.records.kafka.header import leader_epoch
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up
+from distlog.server.kafka.handling.caller import AIOKAFKA_METADATA_VERSION
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Api, Parts, Request
 from distlog.server.kafka.messages.metadata import (
@@ -44,13 +45,12 @@ from distlog.server.kafka.wire.schema import ZERO_UUID, Array
 # In every version, the number of a partition follows its error code.
 PARTITION_INDEX_POSITION = 2
 TOPIC_ID_VERSION = 12
-# KafkaJS and kafka-go's writers name no software either, but ask in newer versions.
-AIOKAFKA_VERSION_MAX = 5
 
 
 async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse | Parts:
+    request.caller.metadata_version = request.version
     if not context.log.shards.own.serves_clients:
         # This node would name the wrong cluster and brokers.
         return hang_up(context, request, context.log.shards.own.message)
@@ -83,8 +83,13 @@ async def metadata(
     names_shown = [each.name for each in described if each.name and not each.code]
     operations = await topic_operations(context, request, names_shown)
     brokers = all_brokers(context, request.caller.listener)
+    may_be_aiokafka = not request.caller.software and request.version <= AIOKAFKA_METADATA_VERSION
     if is_dead_end(context, brokers):
-        return hang_up(context, request, NO_WAY_OUT)
+        # A running aiokafka names its topics, and its FindCoordinator may follow on this
+        # connection.  At its start it names none, and must try its next address.
+        if not (may_be_aiokafka and body.topics):
+            return hang_up(context, request, NO_WAY_OUT)
+        is_incomplete = True
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(partial(_partitions, request, brokers))
@@ -96,7 +101,6 @@ async def metadata(
     listed: list[Broker] = []
     for shard in brokers.values():
         listed += shard.reachable + (shard.lost if lists_lost else ())
-    may_be_aiokafka = not request.caller.software and request.version <= AIOKAFKA_VERSION_MAX
     if is_incomplete and may_be_aiokafka:
         # aiokafka forgets a topic that is missing or has an error, and its group then idles for
         # five minutes.  It ignores a response without brokers.  Other clients need the list:

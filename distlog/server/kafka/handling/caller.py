@@ -23,6 +23,8 @@ from distlog.server.common.quotas import ReadTurn
 from distlog.state.transaction_commands import TransactionalProducer
 
 LIBRDKAFKA_NAMES = ("confluent-kafka", "ClickHouse")
+# aiokafka's newest version of Metadata.  KafkaJS and kafka-go's writers ask in newer ones.
+AIOKAFKA_METADATA_VERSION = 5
 
 
 @dataclass(slots=True)
@@ -64,6 +66,9 @@ class Caller:
         self.is_ending = False
         # The client's library and its version, from ApiVersions; "": the client has not named them.
         self.software = ""
+        # The versions of the client's last ApiVersions and Metadata; None: it has sent none.
+        self.api_versions_version: int | None = None
+        self.metadata_version: int | None = None
         # Whether the last FindCoordinator for a group was answered without a coordinator.
         self.awaits_coordinator = False
         # The last transaction to which the client has added a partition or a group on this
@@ -117,6 +122,16 @@ class Caller:
         """
         name, _, version = self.software.partition(" ")
         return name == "kafka-python" and not version.startswith("2.")
+
+    @property
+    def acts_like_aiokafka(self) -> bool:
+        """Tell whether all requests so far fit aiokafka, which does not name its library.
+
+        Its transactional producer ends if the connection closes during a FindCoordinator.  It
+        chooses a random broker for each search, so it leaves a node without being sent away.
+        """
+        fits_metadata = self.metadata_version in (None, AIOKAFKA_METADATA_VERSION)
+        return self.api_versions_version == 0 and fits_metadata
 
     @property
     def may_be_kafkajs(self) -> bool:
