@@ -20,6 +20,7 @@ public class SteadyClients {
         for (int count = 0; count < Integer.parseInt(arguments[3]); count++) {
             int instance = count;
             new Thread(() -> produce(instance, addresses, topic, partitionCount)).start();
+            new Thread(() -> transactForever(instance, addresses, topic + "-transactions", partitionCount)).start();
             new Thread(() -> consume(instance, addresses, topic)).start();
         }
     }
@@ -34,6 +35,38 @@ public class SteadyClients {
                         (written, error) -> say("producer", instance, error == null ? written.partition() : "error " + error));
             }
             pause();
+        }
+    }
+
+    static void transactForever(int instance, String addresses, String topic, int partitionCount) {
+        Map<String, Object> settings = Map.of("bootstrap.servers", addresses, "transactional.id", "java-" + instance);
+        while (true) {
+            try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
+                producer.initTransactions();
+                while (true) {
+                    transact(instance, producer, topic, partitionCount);
+                    pause();
+                }
+            } catch (RuntimeException error) {
+                say("transactor", instance, "ended " + error);
+                pause();
+            }
+        }
+    }
+
+    static void transact(int instance, KafkaProducer<String, String> producer, String topic, int partitionCount) {
+        producer.beginTransaction();
+        try {
+            for (int partition = 0; partition < partitionCount; partition++) {
+                producer.send(new ProducerRecord<>(topic, partition, null, "a record"));
+            }
+            producer.commitTransaction();
+            for (int partition = 0; partition < partitionCount; partition++) {
+                say("transactor", instance, partition);
+            }
+        } catch (KafkaException error) {
+            say("transactor", instance, "error " + error);
+            producer.abortTransaction();
         }
     }
 

@@ -1,6 +1,6 @@
 """Cut each node from its peers in turn, and print the longest pause of each client.
 
-Needs `unshare`, `ip` and `nft`, root or user namespaces, Java, and `make kafka-tools`.
+Needs `unshare`, `ip` and `nft`, root or user namespaces, Java, Go, and `make kafka-tools`.
 The faults:
 
     node      each node in turn loses its links to all other nodes
@@ -8,8 +8,11 @@ The faults:
     link      each follower of shard 0 in turn loses only its link to the leader
     shard     shard 0 loses its links to all other shards
     kill      each leader is killed: an ordinary election, for comparison
+    majority  the leader of shard 0 and a follower are killed, and return after the outage
+    followers the same with both followers, so that the last node is the former leader
+    alone     all nodes of shard 0 are killed.  One returns at once, and the others after the outage
 
-Exits with 1 if a pause is longer than the target.
+Exits with 1 if a pause is longer than the target, which does not include the outage.
 """
 
 from __future__ import annotations
@@ -25,8 +28,8 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from benchmarks.cuts.network import NODES_PER_SHARD, Node, enter_own_network
-from benchmarks.cuts.pauses import Pauses
+from benchmarks.cuts.network import NODES_PER_SHARD, Node, enter_own_network, is_in_own_network
+from benchmarks.cuts.pauses import COMMANDS, GO, Outcome, Outcomes, Pauses, build_go_clients
 from benchmarks.harness.cluster import until
 from benchmarks.harness.figures import markdown
 from benchmarks.harness.processes import machine
@@ -48,31 +51,38 @@ class Drill:
     """The running nodes and clients, with a method for each fault."""
 
     def __init__(
-        self, nodes: Sequence[Node], directory: Path, client: Client, pauses: Pauses
+        self,
+        nodes: Sequence[Node],
+        directory: Path,
+        client: Client,
+        pauses: Pauses,
+        outage_s: float,
     ) -> None:
         self._nodes = nodes
         self._directory = directory
         self._client = client
         self._shards = sorted({each.shard for each in nodes})
         self._pauses = pauses
-        # The longest pause of each kind of client during the current `measure`.
-        self._longest_s: dict[str, float] = {}
+        self._outage_s = outage_s
+        # During the current `measure`.
+        self._outcomes = Outcomes(Outcome)
 
     async def begin(self, instance_count: int) -> None:
-        """Create a topic with a partition on each shard, and wait until all clients use it."""
+        """Create topics with a partition on each shard, and wait until all clients use them."""
         await self._await_recovery()
         count = len(self._shards)
-        await self._client.create_topic(TOPIC, partition_count=count, shards=self._shards)
+        for topic in (TOPIC, f"{TOPIC}-transactions"):
+            await self._client.create_topic(topic, partition_count=count, shards=self._shards)
         self._pauses.start(self._nodes, TOPIC, count, instance_count)
         if not await self._pauses.await_progress(START_TIMEOUT_S):
             raise SystemExit(f"some clients did not begin: {self._pauses.take()}")
         self._pauses.take()
 
-    async def measure(self, fault: Callable[[Drill], Awaitable[None]]) -> dict[str, float]:
-        """Return the longest pause of each kind of client during a fault."""
-        self._longest_s = {}
+    async def measure(self, fault: Callable[[Drill], Awaitable[None]]) -> Outcomes:
+        """Return the outcome of each kind of client during a fault."""
+        self._outcomes = Outcomes(Outcome)
         await fault(self)
-        return self._longest_s
+        return self._outcomes
 
     def _members(self, shard: int) -> list[Node]:
         return [each for each in self._nodes if each.shard == shard]
@@ -138,19 +148,44 @@ class Drill:
             restart = partial(leader.start, self._nodes, self._directory)
             await self._endure(f"the leader {leader.name} is killed", restart)
 
+    async def majority(self) -> None:
+        leader = await self._leader(0)
+        follower = next(each for each in self._members(0) if each is not leader)
+        await self._lose([leader, follower])
+
+    async def followers(self) -> None:
+        leader = await self._leader(0)
+        await self._lose([each for each in self._members(0) if each is not leader])
+
+    async def alone(self) -> None:
+        first, *others = self._members(0)
+        first.kill()
+        first.start(self._nodes, self._directory)
+        await self._lose(others)
+
+    async def _lose(self, lost: Sequence[Node]) -> None:
+        for node in lost:
+            node.kill()
+        await asyncio.sleep(self._outage_s)
+        for node in lost:
+            node.start(self._nodes, self._directory)
+        await self._note_outcomes(f"{' and '.join(each.name for each in lost)} are killed")
+
     async def _endure(self, fault: str, repair: Callable[[], None]) -> None:
         """Let a fault last, repair it, and note the pauses until the clients work again."""
         await asyncio.sleep(FAULT_MIN_S)
         await self._pauses.await_progress(FAULT_MAX_S - FAULT_MIN_S)
         repair()
+        await self._note_outcomes(fault)
+
+    async def _note_outcomes(self, fault: str) -> None:
         await self._await_recovery()
         await asyncio.sleep(AFTERMATH_S)
         await self._pauses.await_progress(FAULT_MAX_S)
-        pauses_s, errors = self._pauses.take()
-        details = [f"{kind} {pause_s:.1f}" for kind, pause_s in sorted(pauses_s.items())]
-        print(f"{fault}: {', '.join(details)}", *errors, sep="\n    ", file=sys.stderr)
-        for kind, pause_s in pauses_s.items():
-            self._longest_s[kind] = max(pause_s, self._longest_s.get(kind, 0.0))
+        print(fault, file=sys.stderr)
+        for kind, outcome in sorted(self._pauses.take().items()):
+            print(f"    {kind}: {outcome}", *sorted(outcome.errors), sep="\n\t", file=sys.stderr)
+            self._outcomes[kind].add(outcome)
 
 
 FAULTS = {
@@ -159,11 +194,15 @@ FAULTS = {
     "link": Drill.link,
     "shard": Drill.shard,
     "kill": Drill.kill,
+    "majority": Drill.majority,
+    "followers": Drill.followers,
+    "alone": Drill.alone,
 }
+OUTAGES = ("majority", "followers", "alone")
 
 
-async def run(options: argparse.Namespace, directory: Path) -> dict[str, dict[str, float]]:
-    """Return the longest pause by fault, and by kind of client."""
+async def run(options: argparse.Namespace, directory: Path) -> dict[str, Outcomes]:
+    """Return the outcomes of each fault."""
     numbers = range(1, NODES_PER_SHARD + 1)
     nodes = [Node(shard, number) for shard in range(options.shards) for number in numbers]
     async with AsyncExitStack() as stack:
@@ -172,7 +211,8 @@ async def run(options: argparse.Namespace, directory: Path) -> dict[str, dict[st
             stack.callback(node.kill)
             node.start(nodes, directory)
         client = await stack.enter_async_context(Client([each.address for each in nodes]))
-        drill = Drill(nodes, directory, client, stack.enter_context(Pauses()))
+        pauses = stack.enter_context(Pauses(options.libraries))
+        drill = Drill(nodes, directory, client, pauses, options.outage)
         await drill.begin(options.clients)
         return {fault: await drill.measure(FAULTS[fault]) for fault in options.faults}
 
@@ -184,23 +224,28 @@ def main() -> int:
     parser.add_argument("--shards", type=int, choices=range(1, 17), default=1, metavar="COUNT")
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=["node"])
     parser.add_argument("--clients", type=int, default=3, help="how many of each kind")
+    parser.add_argument("--libraries", nargs="+", choices=COMMANDS, default=list(COMMANDS))
+    parser.add_argument("--outage", type=float, default=20.0, help="seconds without a majority")
     parser.add_argument("--directory", type=Path, help="where to write temporary data")
     options = parser.parse_args()
     if "shard" in options.faults and options.shards == 1:
         parser.error("the fault `shard` needs --shards 2 or more")
     if not any(TOOLS.glob("kafka-clients-*.jar")):
         parser.error("the Java client is missing: run `make kafka-tools`")
+    if not is_in_own_network() and any(GO in COMMANDS[each] for each in options.libraries):
+        build_go_clients()
     enter_own_network()
     directory = Path(tempfile.mkdtemp(prefix="distlog-cuts-", dir=options.directory))
     print(f"The nodes log to {directory}, which stays after a failure.", file=sys.stderr)
     by_fault = asyncio.run(run(options, directory))
     kinds = sorted(by_fault[options.faults[0]])
-    rows = [[kind, *(f"{each[kind]:.1f} s" for each in by_fault.values())] for kind in kinds]
+    rows = [[kind, *(str(each[kind]) for each in by_fault.values())] for kind in kinds]
     print(f"The longest pauses on {machine()}, {time.strftime('%Y-%m-%d')}.\n")
     print(markdown(["client", *by_fault], rows))
-    longest_s = max(max(each.values()) for each in by_fault.values())
-    if longest_s > TARGET_S:
-        return 1
+    for fault, outcomes in by_fault.items():
+        target_s = TARGET_S + options.outage if fault in OUTAGES else TARGET_S
+        if any(each.longest_pause_s > target_s for each in outcomes.values()):
+            return 1
     shutil.rmtree(directory)
     return 0
 

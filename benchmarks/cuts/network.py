@@ -22,12 +22,16 @@ NODES_PER_SHARD = 3
 ENTERED = "DISTLOG_CUTS_ENTERED"
 
 
+def is_in_own_network() -> bool:
+    return ENTERED in os.environ
+
+
 def enter_own_network() -> None:
     """Run this program again in new namespaces, unless it is there already.
 
     Nothing in them reaches the machine's network, and they end with the drill's processes.
     """
-    if ENTERED not in os.environ:
+    if not is_in_own_network():
         as_root = ["--map-root-user"] if os.geteuid() else []
         command = ["unshare", "--net", "--mount", *as_root, sys.executable, *sys.orig_argv[1:]]
         os.execvpe(command[0], command, {**os.environ, ENTERED: "1"})
