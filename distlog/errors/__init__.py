@@ -17,6 +17,7 @@ import dataclasses
 from dataclasses import dataclass
 
 from distlog.errors.base import DistlogError as DistlogError
+from distlog.errors.base import held_back_text as _held_back_text
 from distlog.errors.shortages import shortage_of as _shortage_of
 
 # --- Correct the request --------------------------------------------------------------------------
@@ -152,6 +153,8 @@ class OffsetOutOfRange(DistlogError):
         offset: The requested offset.
         start_offset: The first offset that is still kept.
         high_watermark: One past the last committed record.
+        transactional_id: The open Kafka transaction behind which the record waits; "" if the
+            caller may not describe it.  None if there is no such transaction.
     """
 
     reason = "OFFSET_OUT_OF_RANGE"
@@ -159,6 +162,13 @@ class OffsetOutOfRange(DistlogError):
     offset: int
     start_offset: int
     high_watermark: int
+    transactional_id: str | None = dataclasses.field(default=None, kw_only=True, repr=False)
+
+    def __str__(self) -> str:
+        if self.transactional_id is None:
+            return super().__str__()
+        problem = f"offset {self.offset} is behind an open transaction"
+        return _held_back_text(problem, self.transactional_id)
 
 
 @dataclass(eq=False)
@@ -228,12 +238,20 @@ class NoLeader(DistlogError):
     Attributes:
         problem: What is wrong, in words.
         retry_delay_s: The seconds to wait before the next attempt.
+        transactional_id: The open Kafka transaction for which the request waits instead; "" if the
+            caller may not describe it.  None if there is no such transaction.
     """
 
     reason = "NO_LEADER"
     text = "the cluster has no leader now ({problem}): try again in {retry_delay_s} s"
     problem: str
     retry_delay_s: float
+    transactional_id: str | None = dataclasses.field(default=None, kw_only=True, repr=False)
+
+    def __str__(self) -> str:
+        if self.transactional_id is None:
+            return super().__str__()
+        return _held_back_text(self.problem, self.transactional_id)
 
 
 @dataclass(eq=False)
@@ -1348,7 +1366,7 @@ class WorkerStuck(DistlogError):
 
 @dataclass(eq=False)
 class TransactionOpen(Unreachable):
-    """An open Kafka transaction kept a table from the end of its topic until the timeout.
+    """An open Kafka transaction held a table or a read back until the timeout.
 
     Nothing was written. Wait, or abort it.
 

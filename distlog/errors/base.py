@@ -62,3 +62,9 @@ class DistlogError(Exception):
             else:
                 values[field.name] = text
         return cls(**values)
+
+
+def held_back_text(problem: str, transactional_id: str) -> str:
+    """Add the id, which may be "", and the remedy to a text that ends with a transaction."""
+    name = f", {transactional_id!r}" if transactional_id else ""
+    return f"{problem}{name}: wait for its end, or see `distlog transaction list` and abort it"

@@ -58,7 +58,9 @@ class Waiting:
         if self._has_warned or now - self._began_at < SILENCE_MAX_S:
             return
         self._has_warned = True
-        if isinstance(error, TokenKeyMissing | LoginExpired):
+        if isinstance(error, NoLeader) and error.transactional_id is not None:
+            logger.warning("calls wait for the end of a transaction problem=%s", error)
+        elif isinstance(error, TokenKeyMissing | LoginExpired):
             logger.warning(
                 "calls wait for a login: check the token and its issuer problem=%s", error.problem
             )

@@ -202,7 +202,9 @@ class JobChanges:
         if job.offset >= dispatcher.partition.log.next_offset:
             raise _refusal(job, "is beyond the end of its partition")
         if job.offset >= running.readable_end(queue, dispatcher.partition):
-            raise _not_yet(f"the job {job} is behind an open transaction")
+            refusal = _not_yet(f"the job {job} is behind an open transaction")
+            refusal.transactional_id = self._reads.holder(job.partition, job.offset) or ""
+            raise refusal
         if running.is_held_back(queue):
             raise _not_yet("the queue's new leader does not know yet which jobs are running")
         return dispatcher

@@ -395,6 +395,19 @@ class TopicReads:
             if await self._spills.complete(partition, aborted):
                 return aborted
 
+    def holder(self, partition: TopicPartition, offset: int) -> str | None:
+        """Return the id of the open transaction that hides a stored record; None if none does."""
+        state = self._attachment.state
+        found = state.partition_by_name(partition)
+        if not isinstance(found, Partition) or offset >= found.log.next_offset:
+            return None
+        # The oldest transaction comes first.
+        for producer_id, first in state.transactions.partitions.open_in(found.partition_id).items():
+            if first <= offset:
+                row = state.transactions.by_producer(producer_id)
+                return row.transactional_id if row else ""
+        return None
+
     def _has_aborts(self, partition: Partition) -> bool:
         partitions = self._attachment.state.transactions.partitions
         return partitions.aborted(partition.partition_id) is not None

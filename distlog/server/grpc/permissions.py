@@ -40,6 +40,14 @@ async def check_request(access: Access, request: Any, topics: NamedTopics | None
         access.check_cluster()
 
 
+def shown_transaction(access: Access | None, transactional_id: str | None) -> str | None:
+    """Return the id of a transaction for an error; "" if the caller may not describe it."""
+    if access is None or not transactional_id:
+        return transactional_id
+    listing = access.for_operation(Operation.LIST_TRANSACTIONS)
+    return transactional_id if listing.allows_transaction(transactional_id) else ""
+
+
 async def check_transact(access: Access, request: log_pb2.TransactRequest) -> None:
     """Check each part of a transaction as if it were a call of its own."""
     await access.check_each(_distinct_topics(request.appends))
