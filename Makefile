@@ -157,7 +157,7 @@ test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all th
 test-clients: $(VENV)/installed-dev kafka-tools ## install other Kafka clients and run programs with each; needs Go, Node.js, Java and Maven
 	@exec python -m pytest tests/clients --timeout 1200
 
-test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
+test-applications: $(VENV)/installed-dev kafka-broker kafka-tools ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
 	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
 
 test-stores: $(VENV)/installed-dev azurite ## run the tests of backups and archives for s3://, az:// and gs://; needs Node.js and SeaweedFS, and says how to install that

@@ -10,6 +10,7 @@
     queues                 hands out and settles jobs
     queue_admin            describes and changes queues
     queues_across_shards   describes the parts of a queue on all shards together
+    mirrored_queues        keeps the queues of a standby at their source's place
     job_changes            retries and cancels single jobs
     schemas                judges new schemas
     decoder                decodes records by their schemas
@@ -45,6 +46,7 @@ from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.job_changes import JobChanges
 from distlog.cluster.queues.job_list import JobList
+from distlog.cluster.queues.mirrored import MirroredQueues
 from distlog.cluster.queues.queue_admin import QueueAdmin
 from distlog.cluster.queues.redrive import Redrive
 from distlog.cluster.raft.read_index import no_leader
@@ -191,6 +193,14 @@ class ReplicatedLog:
             self.queues,
             self.queue_admin,
             JobList(self.queues, self.clock),
+        )
+        self.mirrored_queues = MirroredQueues(
+            attachment,
+            writes,
+            self.shards.owners,
+            self.queues,
+            self.queue_admin,
+            self.queues_across_shards,
         )
         self.job_changes = JobChanges(attachment, self.reads, self.shards, self.queues, self.clock)
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)

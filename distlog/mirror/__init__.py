@@ -6,7 +6,8 @@ messages call "here".
     source.py   topics, ends, groups --+--> topics.py --+--> target.py   AppendMirrored,
     reader.py   records, as batches ---+    groups.py --+                commits, settings
 
-    mirror.py      runs both copiers until it is cancelled
+    mirror.py      runs the copiers until it is cancelled
+    queues.py      copies the settings and the first unfinished jobs of another distlog's queues
     preview.py     --dry-run
     promotion.py   --promote and --failover
     group_range.py moves the groups that a promotion would leave out of range
@@ -29,5 +30,5 @@ Invariants:
 - The copy lowers no group's offset, and writes nothing to the source.
 
 There is no renaming, no writing on both sides and no automatic failover.  Users, rules, quotas,
-producer ids and the states of queues are not copied.
+producer ids, the states of single jobs and Kafka's share groups are not copied.
 """

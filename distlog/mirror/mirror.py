@@ -1,4 +1,4 @@
-"""Runs the copies of topics, groups and schemas side by side, and reports the lag."""
+"""Runs the copies of topics, groups, queues and schemas side by side, and reports the lag."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from distlog.errors import ConfigurationInvalid
 from distlog.mirror.concurrency import together
 from distlog.mirror.groups import GroupCopier
 from distlog.mirror.obstacles import NO_TOPICS
+from distlog.mirror.queues import QueueCopier
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.topics import TopicCopier, problem_text
 from distlog.mirror.values import FAILURES, MirrorOptions
@@ -42,6 +43,7 @@ class MirrorPart(StrEnum):
 
     TOPICS = "topics"
     GROUPS = "groups"
+    QUEUES = "queues"
     SCHEMAS = "schemas"
 
 
@@ -66,9 +68,11 @@ class Mirror:
         self.report = report
         self.topics = TopicCopier(client, source, reader, options, clock, report)
         self.groups = GroupCopier(client, source, self.topics, options, clock, report)
+        self.queues = QueueCopier(client, source, self.topics, options, clock, report)
+        self._has_surveyed = asyncio.Event()
         # The parts whose latest round had a problem.
         self._failing: set[MirrorPart] = set()
-        # The finished rounds of "groups" and of "schemas".
+        # The finished rounds of each part but the topics.
         self._round_counts: Counter[str] = Counter()
 
     async def check_clusters(self) -> None:
@@ -81,7 +85,11 @@ class Mirror:
     async def run(self) -> None:
         """Copy until cancelled, through the outages of both clusters."""
         await together(
-            self._follow_topics, self._follow_groups, self._follow_schemas, self._report_lag
+            self._follow_topics,
+            self._follow_groups,
+            self._follow_queues,
+            self._follow_schemas,
+            self._report_lag,
         )
 
     def status(self) -> str:
@@ -109,9 +117,11 @@ class Mirror:
                 await asyncio.sleep(FOLLOW_INTERVAL_S)
                 continue
             self._failing.discard(MirrorPart.TOPICS)
+            self._has_surveyed.set()
             self._warn_of_topics()
             # An earlier run's problem may last.  The first round of groups finds no topic copied.
-            if self._round_counts["groups"] > 1 and self._round_counts["schemas"]:
+            counts = self._round_counts
+            if counts["groups"] > 1 and counts["queues"] and counts["schemas"]:
                 await self.topics.note_missing(self._missing_text())
             await self.topics.copy(FOLLOW_INTERVAL_S)
             self._warn_of_topics()
@@ -140,6 +150,10 @@ class Mirror:
             return (await self.groups.copy()).failures
 
         await self._repeat(MirrorPart.GROUPS, copy_groups, FOLLOW_INTERVAL_S)
+
+    async def _follow_queues(self) -> None:
+        await self._has_surveyed.wait()
+        await self._repeat(MirrorPart.QUEUES, self.queues.copy, FOLLOW_INTERVAL_S)
 
     async def _follow_schemas(self) -> None:
         await self._repeat(MirrorPart.SCHEMAS, self.copy_schemas, SCHEMA_INTERVAL_S)

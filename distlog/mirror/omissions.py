@@ -12,8 +12,8 @@ ADD_SETTINGS = (
     "existing ones"
 )
 QUEUES_BEGIN_ANEW = (
-    "queues begin anew here, and will repeat the finished jobs that their topics still hold. "
-    "Kafka's share groups instead skip their waiting jobs, unless you give them "
+    "queues that were not copied begin anew here, and will repeat the finished jobs that their "
+    "topics still hold. Kafka's share groups instead skip their waiting jobs, unless you give them "
     "share.auto.offset.reset=earliest before they start here"
 )
 
@@ -39,8 +39,9 @@ def omission_lines(
     return lines
 
 
-def uncopied_groups_text(groups: SourceGroups) -> str:
-    """Return the line that names the groups without offsets, or ""."""
-    names = sorted(name for name, group in groups.groups.items() if not group.positions)
+def uncopied_groups_text(groups: SourceGroups, copied_queues: Collection[str]) -> str:
+    """Return the line that names the other groups without offsets, or ""."""
+    without_offsets = {name for name, group in groups.groups.items() if not group.positions}
+    names = sorted(without_offsets.difference(copied_queues))
     kinds = "queues, share groups and other groups without offsets"
     return f"{kinds} are not copied: {names_text(names)}" if names else ""

@@ -67,9 +67,14 @@ async def preview(mirror: Mirror) -> list[str]:
             problems[topic.name] = problem
     for line in omission_lines(topics, there.left_out, options):
         mirror.report.say(line)
-    if uncopied := uncopied_groups_text(groups):
+    queues, queue_failures = await mirror.queues.preview([topic.name for topic in topics])
+    if queues:
+        mirror.report.say(f"queues that will follow the source: {names_text(queues)}")
+    if uncopied := uncopied_groups_text(groups, queues):
         mirror.report.say(uncopied)
-    if uncopied or any(topic.configs.get(TAKES_DEAD_LETTERS) == "true" for topic in topics):
+    # The source may hide its queues from the login.
+    has_dead_letters = any(topic.configs.get(TAKES_DEAD_LETTERS) == "true" for topic in topics)
+    if uncopied or (has_dead_letters and not queues):
         mirror.report.warn(QUEUES_REPEAT)
     if options.wants_groups and not groups.groups:
         mirror.report.warn(NO_GROUPS)
@@ -77,7 +82,7 @@ async def preview(mirror: Mirror) -> list[str]:
     if not topics and not problems:
         found.append(obstacles.NO_TOPICS)
     found += await _cluster_obstacles(mirror.client, options, topics, here)
-    found += groups.failures
+    found += groups.failures + queue_failures
     for name in sorted({group for topic in topics for group in readers.get(topic.name, ())}):
         if problem := await _group_obstacle(mirror.client, name):
             found.append(f"group {name!r} (--groups can leave it out): {problem}")

@@ -93,6 +93,7 @@ class Promotion:
         _refuse(await mirror.copy_schemas())
         groups = await mirror.groups.copy(is_thorough=True)
         _refuse([*groups.failures, *self._moving_groups(before, groups)])
+        _refuse(await mirror.queues.copy())
         _refuse(await self._endangered_groups())
         await self._move_groups_into_range()
         await self._skip_schema_ids()
@@ -259,7 +260,11 @@ class Promotion:
                 self._report.say(text)
             if copy.wanted and groups.groups[name].has_members:
                 self._report.warn(f"group {name!r} still has members at the source: stop them")
-        if uncopied := uncopied_groups_text(groups):
+        queues = self._mirror.queues.copied
+        for name in sorted(queues):
+            if queues[name].has_workers:
+                self._report.warn(f"queue {name!r} still has workers at the source: stop them")
+        if uncopied := uncopied_groups_text(groups, queues):
             self._report.say(uncopied)
             self._report.warn(QUEUES_BEGIN_ANEW)
 
@@ -289,7 +294,9 @@ async def fail_over(
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
-    # Only the lost source knows whether it had queues, so every failover says this.
+    if queues := await _queues_in(client, mirrors):
+        report.say(f"queues that keep their place: {names_text(queues)}")
+    # Only the lost source knows whether it had other queues, so every failover says this.
     report.say(QUEUES_BEGIN_ANEW)
     # Programs may register schemas as soon as they can write.
     await _skip_schema_ids(client, clock, report, "--failover")
@@ -299,6 +306,16 @@ async def fail_over(
     for name in unknown:
         failures.append(f"topic {name} may still be a mirror: one of its shards is down")
     return failures
+
+
+async def _queues_in(client: Client, topics: Collection[TopicRange]) -> list[str]:
+    """Return the queues that read these topics; none if the cluster does not tell."""
+    names = {topic.name for topic in topics}
+    try:
+        queues = await client.list_queues()
+    except DistlogError:
+        return []
+    return [each.name for each in queues if names.intersection(each.topics)]
 
 
 async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport, flag: str) -> None:

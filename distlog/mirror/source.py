@@ -1,4 +1,4 @@
-"""Asks the source for its topics and groups, with confluent-kafka's admin client."""
+"""Asks the source for its topics, groups and queues, with confluent-kafka's admin client."""
 
 from __future__ import annotations
 
@@ -10,21 +10,29 @@ from functools import partial
 from typing import Any, TypeVar
 
 import confluent_kafka as kafka
+import msgspec
 from confluent_kafka import admin
 
 from distlog.base.display import names_text
 from distlog.base.runtime import Worker
-from distlog.mirror.positions import PositionReader
+from distlog.mirror.positions import GroupAnswer, PositionReader
 from distlog.mirror.settings import COPIED_CONFIGS, copied_configs
 from distlog.mirror.topic_ids import read_topic_ids
 from distlog.mirror.values import (
+    NO_TOPIC_ID,
+    GroupPosition,
     MirrorOptions,
     SourceFailed,
     SourceGroup,
     SourceGroups,
+    SourceQueue,
+    SourceQueues,
     SourceTopic,
     SourceTopics,
 )
+from distlog.records.partitions import TopicPartition
+from distlog.state.kinds.mirroring import is_distlog
+from distlog.state.queues.copies import OWN_DATA, QUEUE_PREFIX
 
 TIMEOUT_S = 10.0
 COMMITTED = kafka.IsolationLevel.READ_COMMITTED
@@ -187,10 +195,9 @@ class KafkaSource:
         if is_thorough:
             names.update(await self._result(self._group_worker.submit(self._all_groups)))
         selected = sorted(filter(options.selects_group, names - {""}))
-        read = partial(self._positions.read, selected, require_stable=is_thorough)
         # A reason -> its groups.  One broker can fail thousands of them.
         failed: dict[str, list[str]] = {}
-        for name, answer in (await self._result(self._group_worker.submit(read))).items():
+        for name, answer in (await self._read(selected, require_stable=is_thorough)).items():
             if isinstance(answer, kafka.KafkaError):
                 failed.setdefault(str(failure_of(answer, self._explain)), []).append(name)
             else:
@@ -203,6 +210,37 @@ class KafkaSource:
         # Only this deprecated call lists every protocol.  It also describes all members.
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             return [str(each.id) for each in self._client.list_groups(timeout=TIMEOUT_S)]
+
+    async def _read(self, groups: list[str], *, require_stable: bool) -> dict[str, GroupAnswer]:
+        read = partial(self._positions.read, groups, require_stable=require_stable)
+        return await self._result(self._group_worker.submit(read))
+
+    # --- Queues ---
+
+    async def queues(self, options: MirrorOptions) -> SourceQueues:
+        """Return the selected queues that the login may describe.  Call `topics` first.
+
+        Kafka and older releases of distlog show none.
+        """
+        found = SourceQueues({}, [])
+        if not (options.wants_groups and is_distlog(self._source_id(NO_TOPIC_ID))):
+            return found
+        (listing,) = (await self._read([QUEUE_PREFIX], require_stable=False)).values()
+        if isinstance(listing, kafka.KafkaError):
+            # An older release takes the prefix for the name of a group.
+            if listing.code() == kafka.KafkaError.GROUP_AUTHORIZATION_FAILED:
+                return found
+            raise failure_of(listing, self._explain)
+        names = filter(options.selects_group, (each.metadata for each in listing.values()))
+        answers = await self._read([QUEUE_PREFIX + name for name in names], require_stable=False)
+        for group, answer in answers.items():
+            name = group.removeprefix(QUEUE_PREFIX)
+            if isinstance(answer, kafka.KafkaError):
+                reason = failure_of(answer, self._explain)
+                found.failures.append(f"queue {name!r} is not copied: {reason}")
+            elif queue := queue_in(answer):
+                found.queues[name] = queue
+        return found
 
     def close(self) -> asyncio.Future[None]:
         return self._group_worker.submit(self._positions.close)
@@ -217,6 +255,25 @@ class KafkaSource:
 
     def _failure(self, error: kafka.KafkaException) -> SourceFailed:
         return failure_of(error.args[0], self._explain)
+
+
+def queue_in(entries: Mapping[TopicPartition, GroupPosition]) -> SourceQueue | None:
+    """Return the queue in an answer (state/queues/copies.py); None if it is gone.
+
+    Raises SourceFailed.
+    """
+    own = entries.get(TopicPartition(OWN_DATA, 0))
+    if own is None:
+        return None
+    try:
+        configs = msgspec.json.decode(own.metadata, type=dict[str, str])
+    except msgspec.DecodeError as error:
+        raise SourceFailed(f"the source has sent invalid settings of a queue: {error}") from None
+    offsets: dict[str, dict[int, int]] = {}
+    for (topic, number), position in entries.items():
+        if topic != OWN_DATA:
+            offsets.setdefault(topic, {})[number] = position.offset
+    return SourceQueue(own.offset > 0, configs, offsets)
 
 
 def _offsets_of(futures: list[Any]) -> list[int]:

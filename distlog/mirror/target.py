@@ -12,7 +12,7 @@ from distlog.client import NULL, Client, Record
 from distlog.client.admin import routing_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.nodes import RemoteNode, feature_attempt
 from distlog.client.transport.placement import at_partition, check_owner
 from distlog.client.transport.routing import Routing
 from distlog.errors import OffsetInGap, RecordTooLarge
@@ -179,6 +179,19 @@ async def _commit(client: Client, group: str, offsets: Sequence[log_pb2.GroupOff
     )
     if response.refused:
         raise error_from_message(response.refused[0].error)
+
+
+# --- Queues ---
+
+
+async def mirror_queue(
+    client: Client, request: log_pb2.MirrorQueueRequest
+) -> log_pb2.MirrorQueueResponse:
+    attempt = feature_attempt("MirrorQueue", request, stub="queues", feature="Copies of queues")
+    response: log_pb2.MirrorQueueResponse = await retries.at_leader(
+        routing_of(client), attempt, Deadline(TIMEOUT_S)
+    )
+    return response
 
 
 # --- Schemas ---

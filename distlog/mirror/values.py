@@ -111,6 +111,28 @@ class SourceGroups(NamedTuple):
     failures: list[str]
 
 
+class SourceQueue(NamedTuple):
+    """A queue of another distlog."""
+
+    has_workers: bool
+    # The settings that it was given.
+    configs: Mapping[str, str]
+    # Topic -> partition -> the offset of the first unfinished job.
+    offsets: Mapping[str, Mapping[int, int]]
+
+    @property
+    def topics(self) -> set[str]:
+        return set(self.offsets)
+
+
+class SourceQueues(NamedTuple):
+    """The selected queues of the source."""
+
+    queues: dict[str, SourceQueue]
+    # A text for each queue that the source did not describe.
+    failures: list[str]
+
+
 class Fingerprint(NamedTuple):
     """Identifies a record.  The last records of all partitions might not fit in memory."""
 

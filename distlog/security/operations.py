@@ -79,7 +79,7 @@ class Operation(Enum):
     LIST_JOBS = ("list the jobs of a queue", {On.GROUP: CONSUME, On.LISTED_TOPIC: CONSUME})
     # A worker can finish jobs already, so its rights suffice.
     CHANGE_JOBS = ("retry or cancel jobs", {On.GROUP: CONSUME, On.TOPIC: CONSUME}, AUDITED)
-    # The topic is that of the dead letters.
+    # The topic is that of the dead letters.  A mirror also names the topics of the jobs.
     CONFIGURE_QUEUE = ("configure or pause a queue", {On.GROUP: ADMINISTER, On.TOPIC: PRODUCE})
 
     USE_TRANSACTION = ("use a transactional id", {On.TRANSACTION: PRODUCE})

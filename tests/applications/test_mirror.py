@@ -32,6 +32,7 @@ from tests.support.kafka_sites import TIMEOUT_S, Log, Site, numbered, wait_for
 from tests.support.process_cluster import DISTLOG, ProcessCluster, environment
 from tests.support.sessions import EXAMPLES
 from tests.system.conftest import check_no_traceback
+from tests.system.kafka_tools import tool
 
 BROKER = SETTINGS | {
     "log.cleaner.enable": "true",
@@ -333,7 +334,8 @@ def test_dry_run_lists_and_changes_nothing(kafka, distlog, mirror):
     assert "auditors" not in distlog.groups()
 
 
-def test_share_group_is_named(kafka, mirror):
+def test_share_group_is_named_and_moves_with_kafkas_tools(kafka, mirror, cluster, tmp_path):
+    """The commands are those of docs/use/from-kafka.md."""
     kafka.create("jobs")
 
     def has_job() -> bool:
@@ -343,10 +345,32 @@ def test_share_group_is_named(kafka, mirror):
     with closing(ShareConsumer(kafka.settings | {"group.id": "mailers"})) as worker:
         worker.subscribe(["jobs"])
         wait_for(has_job, "the share group gets a job")
+        worker.commit_sync()
+    kafka.append("jobs", numbered("waiting", 20))
     for flag in ("--dry-run", "--promote"):
         output = mirror.run("jobs", flag, "--groups", "mailers")
         assert "are not copied: 'mailers'" in output
         assert "share.auto.offset.reset=earliest" in output
+
+    def reset(address: str, *flags: str) -> bytes:
+        group = "--bootstrap-server", address, "--group", "mailers"
+        return tool("consumer.group.ShareGroupCommand", *group, "--reset-offsets", *flags)
+
+    offsets = tmp_path / "mailers.csv"
+    exporting = "--all-topics", "--to-current", "--dry-run", "--export"
+    offsets.write_bytes(reset(kafka.bootstrap, *exporting))
+    address = cluster["n1"].kafka_address
+    reset(address, "--from-file", str(offsets), "--execute")
+    values = set()
+
+    def has_waiting_jobs() -> bool:
+        values.update(each.value() for each in worker.poll(0.2))
+        return len([each for each in values if each.startswith(b"waiting")]) == 20
+
+    with closing(ShareConsumer({"bootstrap.servers": address, "group.id": "mailers"})) as worker:
+        worker.subscribe(["jobs"])
+        wait_for(has_waiting_jobs, "the waiting jobs run")
+    assert len(values) < mirror.end("jobs"), "finished jobs run again"
     # A later test needs a broker without groups, and `Site.groups` lists no share group.
     kafka.admin.delete_consumer_groups(["mailers"])["mailers"].result(TIMEOUT_S)
 

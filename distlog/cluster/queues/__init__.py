@@ -10,6 +10,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     running_queues the members and dispatchers of this term, which the files above share
     queue_admin   creates, describes, resets and deletes queues
     across_shards joins the parts of queues that several shards have
+    mirrored      keeps the queues of a standby at their source's place
     shard_calls   asks those shards about their parts
     starts        decides where a queue begins in a topic
     changes       orders the changes of topics and settings, so that permission checks stay valid

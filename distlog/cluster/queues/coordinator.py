@@ -31,6 +31,7 @@ from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import GroupMemberUnknown, InvalidRequest, Overloaded
 from distlog.state.commands import ConfigureQueue
+from distlog.state.queues.copies import FOLLOWS_MIRROR
 from distlog.state.queues.rows import Status
 from distlog.state.topics import Partition, Topic
 
@@ -101,7 +102,6 @@ class QueueCoordinator:
         self.rejoin_left_s = self.running.rejoin_left_s
         self.forget = self.running.forget
         self.abandon = self.running.abandon
-        self.start = self.takes.start
         self.take = self.takes.take
         self.has_work = self.takes.has_work
         self.settle = self._outcomes.settle
@@ -174,6 +174,13 @@ class QueueCoordinator:
         member.check_new_topic = check_new_topic
         queue.wakeups.wake(member)
         return member
+
+    async def start(self, name: str, topics: Iterable[str], check: CheckNewTopic) -> None:
+        """Prepare a queue for a worker: store its cursors, and end a mirror's control of it."""
+        await self.takes.start(name, topics, check)
+        # This comes second, because a mirror may adopt a queue until it has cursors.
+        if not self._shards.is_data_shard and FOLLOWS_MIRROR in self.queue(name).stored.configs:
+            await self._writes.execute(lambda: ConfigureQueue(name, ((FOLLOWS_MIRROR, ""),)))
 
     def admits(self, name: str, topic: str) -> bool:
         """On a data shard: tell whether shard 0 has added a topic to a queue."""

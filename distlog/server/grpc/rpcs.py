@@ -144,6 +144,10 @@ def _dead_letter_topic(request: Any) -> Sequence[str]:
     return (topic,) if topic else ()
 
 
+def _topics_of_copy(request: Any) -> Sequence[str]:
+    return (*_dead_letter_topic(request), *(each.topic for each in request.topics))
+
+
 def _fetches_to_commit(request: Any) -> bool:
     return bool(request.begin_at_end or request.member_id)
 
@@ -271,6 +275,7 @@ ROWS = (
     Rpc("log.v1.Queues.ResetQueue", Operation.CHANGE_OFFSETS, topics=_optional_topic),
     Rpc("log.v1.Queues.DeleteQueue", Operation.DELETE_GROUP),
     Rpc("log.v1.Queues.RedriveQueue", Operation.REDRIVE),
+    Rpc("log.v1.Queues.MirrorQueue", Operation.CONFIGURE_QUEUE, topics=_topics_of_copy),
     # --- log.v1.Schemas ---
     # Schema calls are not refused for a quota, because a refused serializer fails its record.
     Rpc(

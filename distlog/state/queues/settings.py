@@ -22,6 +22,7 @@ TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
 # The special values of `QueueSettings.start_age_ms`.
 EARLIEST = -1
 LATEST = 0
+START = "share.auto.offset.reset"
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 COPIES_RECORDS = "errors.deadletterqueue.copy.record.enable"
 ORDERED = "distlog.order.enable"
@@ -106,7 +107,7 @@ class Config(NamedTuple):
 _flag = _either("false", "true")
 _isolation = _either("read_uncommitted", "read_committed")
 CONFIGS = {
-    "share.auto.offset.reset": Config("start_age_ms", "latest", _start),
+    START: Config("start_age_ms", "latest", _start),
     "share.isolation.level": Config("reads_committed", "read_uncommitted", _isolation),
     "share.record.lock.duration.ms": Config("lock_ms", "30000", _number(1000, 43_200_000)),
     "share.delivery.count.limit": Config("delivery_count_max", "5", _number(1, 1000)),

@@ -226,6 +226,24 @@ def _queue(draw: Draw) -> Fields:
     return {"group": draw.text("queue", GROUP_NAME_SIZE_MAX)}
 
 
+def mirror_queue(draw: Draw) -> Fields:
+    def topic(_number: int) -> Fields:
+        return {
+            "topic": draw.choice(MIRROR_TOPIC, draw.topic()),
+            "source": draw.text(SOURCE),
+            "offsets": {draw.unsigned(0, 32): draw.unsigned(0, 64)},
+            "drops": draw.flag(),
+            "only_back": draw.flag(),
+        }
+
+    return {
+        "group": draw.text("copied-queue", GROUP_NAME_SIZE_MAX),
+        "configs": {"share.delivery.count.limit": draw.text("3", LONG)},
+        "topics": draw.each(topic),
+        "dry_run": draw.flag(),
+    }
+
+
 def commit_offsets(draw: Draw) -> Fields:
     offsets = [
         each | {"offset": draw.unsigned(0, 64), "metadata": draw.text("", 4096)}
@@ -425,6 +443,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Queues.RedriveQueue": lambda draw: (
         _queue(draw) | {"ends": {draw.unsigned(1, 64): draw.unsigned(9, 64)}}
     ),
+    "log.v1.Queues.MirrorQueue": mirror_queue,
     "log.v1.Schemas.RegisterSchema": lambda draw: (
         _offer(draw)
         | {"schema_id": draw.signed(0), "version": draw.signed(0), "guid": draw.text("")}

@@ -12,12 +12,17 @@ from typing import Any
 from distlog.base.addresses import host_and_port
 from distlog.cli.admin import topic
 from distlog.cli.common import arguments, units
-from distlog.errors import ConfigurationInvalid
+from distlog.cluster.queues.mirrored import copied_configs
+from distlog.errors import ConfigurationInvalid, InvalidRequest
 from distlog.mirror.properties import read_properties
+from distlog.mirror.source import queue_in
+from distlog.mirror.values import GroupPosition, SourceFailed
 from distlog.node.config.load import load
 from distlog.node.config.table import SETTINGS
+from distlog.records.partitions import TopicPartition
 from distlog.security.key_files import read_gossip_key, read_secret
-from tests.fuzz.parsers.parser import Parser, any_value, changed_bytes, text_field
+from distlog.state.queues.copies import OWN_DATA
+from tests.fuzz.parsers.parser import Parser, any_value, changed_bytes, json_field, text_field
 
 PROPERTIES = """[kafka]
 # A comment
@@ -56,6 +61,15 @@ n2 = "127.0.0.1:8402"
 ANY_ENVIRONMENT = (
     "DISTLOG_NODE_ID=n1\nDISTLOG_LISTEN=127.0.0.1:8400\nDISTLOG_PEERS=n1=127.0.0.1:1,n2=h:2"
 )
+
+QUEUE = b'{"share.delivery.count.limit": "3", "distlog.order.enable": "true"}'
+REFUSALS_OF_QUEUE = (SourceFailed, InvalidRequest)
+
+
+def read_queue(data: bytes) -> object:
+    """Read the settings as the mirror does, and then as the standby does."""
+    entry = GroupPosition(0, data.decode(errors="replace"))
+    return copied_configs(queue_in({TopicPartition(OWN_DATA, 0): entry}).configs)
 
 
 def read_setting(text: str) -> object:
@@ -150,6 +164,7 @@ def setting_parsers(directory: Path) -> list[Parser[Any]]:
             changed_bytes,
             3,
         ),
+        Parser("settings of a source's queue", [QUEUE], read_queue, REFUSALS_OF_QUEUE, json_field),
         Parser(
             "properties of a source",
             [PROPERTIES.encode(), PROPERTIES.encode("utf-16")],

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import NamedTuple
 
 from confluent_kafka import TIMESTAMP_CREATE_TIME, KafkaError
 
+from distlog.api.log.v1 import log_pb2
 from distlog.client import NULL
 from distlog.mirror.mirror import Mirror
 from distlog.mirror.promotion import Promotion, fail_over
@@ -25,6 +28,8 @@ from distlog.mirror.values import (
     SourceFailed,
     SourceGroup,
     SourceGroups,
+    SourceQueue,
+    SourceQueues,
     SourceTopic,
     SourceTopics,
 )
@@ -81,6 +86,7 @@ class FakeSource:
     def __init__(self):
         self.by_name = {}
         self.positions = {}
+        self.queue_by_name = {}
         self.active_groups = set()
         self.transacting = set()
         self.is_down = False
@@ -100,6 +106,11 @@ class FakeSource:
     def commit(self, group, topic, offset, metadata="", partition=0):
         positions = self.positions.setdefault(group, {})
         positions[TopicPartition(topic, partition)] = GroupPosition(offset, metadata)
+
+    def put_queue(self, name, offsets, configs=(), *, has_workers=False):
+        """Create or replace a queue.  `offsets`: topic -> the offset of each partition."""
+        numbered = {topic: dict(enumerate(each)) for topic, each in offsets.items()}
+        self.queue_by_name[name] = SourceQueue(has_workers, dict(configs), numbered)
 
     async def _answer(self):
         await asyncio.sleep(0.01)
@@ -135,7 +146,15 @@ class FakeSource:
         await self._answer()
         names = filter(options.selects_group, self.positions)
         groups = {n: SourceGroup(n in self.active_groups, dict(self.positions[n])) for n in names}
+        if is_thorough:
+            names = filter(options.selects_group, self.queue_by_name)
+            groups |= {name: SourceGroup(False, {}) for name in names}
         return SourceGroups(groups, [])
+
+    async def queues(self, options):
+        await self._answer()
+        names = filter(options.selects_group, self.queue_by_name)
+        return SourceQueues({name: deepcopy(self.queue_by_name[name]) for name in names}, [])
 
 
 class FakeMessage:
@@ -276,6 +295,21 @@ class Sites:
 
     async def offset_of(self, group):
         return (await self.client.describe_group(group)).partitions[0].offset
+
+    async def take_all(self, queue, topic):
+        """Finish all due jobs, without a change of the queue's settings.  Return their places."""
+        call = partial(self.client._queue_admin._call, deadline=self.client._deadline())
+        taking = log_pb2.TakeJobsRequest(group=queue, topic=topic, count_max=100)
+        places = []
+        while (taken := await call("TakeJobs", taking)).jobs:
+            places += [
+                (topic, part.partition, job.offset) for part in taken.jobs for job in part.jobs
+            ]
+            settling = log_pb2.SettleJobsRequest(
+                group=queue, receipts=taken.receipts, action=log_pb2.JOB_ACTION_ACCEPT
+            )
+            await call("SettleJobs", settling)
+        return places
 
     async def assert_equal(self, name):
         ranges = (await self.client.describe_topic(name)).partitions

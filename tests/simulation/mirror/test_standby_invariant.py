@@ -2,6 +2,7 @@
 
 - each offset holds the source's record, or none;
 - each group reads all copied records that it had not committed;
+- each queue runs all copied jobs that were unfinished in the last round of the mirror;
 - no schema id has two meanings, and a mirror topic's latest schema is the source's.
 
 Both sites are simulated clusters.  librdkafka cannot reach them, so a `FakeSource` has the records
@@ -22,12 +23,14 @@ from distlog.cli.admin.schema_import import SourceRegistry, SourceVersion, mirro
 from distlog.errors import SchemaNotFound, TopicNotFound
 from distlog.mirror.schema_ids import skip_schema_ids
 from distlog.mirror.target import fetch_positions
+from distlog.mirror.values import SourceQueue
 from tests.simulation.mirror.fake_source import DISTLOG_ID, FakeSource, new_sites, simulated
 from tests.support.mirrored import MIRROR_CONFIGS
 
 TOPICS = ("a", "b")
 PARTITIONS = [(topic, number) for topic in TOPICS for number in range(2)]
 GROUPS = ("g", "h")
+QUEUES = ("q", "r")
 # The command's login cannot see this subject at the source.
 HIDDEN = "hidden"
 SUBJECTS = ("a-value", "b-value", "without-topic", HIDDEN)
@@ -44,6 +47,10 @@ class Story:
         for topic, number in PARTITIONS:
             for group in GROUPS:
                 self.source.commit(group, topic, 0, partition=number)
+        # By queue and partition: the first unfinished job.  A queue lacks it until it has begun.
+        self.unfinished = {queue: {} for queue in QUEUES}
+        self.unfinished["q"] = dict.fromkeys(PARTITIONS, 0)
+        self.show_queues()
         # The text of each schema id that any site has given.
         self.meanings = {}
         self.serials = count()
@@ -57,6 +64,8 @@ class Story:
         for _ in range(step_count):
             step = self.random.choice([self.write, self.transact, self.commit, self.trim])
             step(self.random.choice(PARTITIONS))
+            if self.random.random() < 0.3:
+                self.move_queue(self.random.choice(PARTITIONS))
             if self.random.random() < 0.06:
                 await self.random.choice([self.register, self.withdraw])()
             await asyncio.sleep(self.random.uniform(0, 0.1))
@@ -80,6 +89,27 @@ class Story:
         before = self.source.positions[group][partition].offset
         offset = self.random.randint(before, self.log_of(*partition).end)
         self.source.commit(group, topic, offset, partition=number)
+
+    def move_queue(self, partition):
+        """Finish jobs, reset a queue backwards, or delete its progress in a topic."""
+        unfinished = self.unfinished[self.random.choice(QUEUES)]
+        log = self.log_of(*partition)
+        chance = self.random.random()
+        if chance < 0.05:
+            for each in [each for each in unfinished if each[0] == partition[0]]:
+                del unfinished[each]
+        else:
+            lowest = log.start if chance < 0.25 else unfinished.get(partition, 0)
+            unfinished[partition] = self.random.randint(min(lowest, log.end), log.end)
+        self.show_queues()
+
+    def show_queues(self):
+        for queue, unfinished in self.unfinished.items():
+            offsets = {}
+            for (topic, number), offset in unfinished.items():
+                offsets.setdefault(topic, {})[number] = offset
+            configs = {"distlog.pause.enable": "true", "share.delivery.count.limit": "7"}
+            self.source.queue_by_name[queue] = SourceQueue(False, configs, offsets)
 
     def trim(self, partition):
         log = self.log_of(*partition)
@@ -122,6 +152,12 @@ class Story:
         for step_count in (160, self.random.randrange(200), self.random.randrange(5, 120)):
             async with standby.running():
                 await self.work(step_count)
+        # Records go on after the last round of queues, and the copy has any part of them.
+        async with standby.running():
+            await asyncio.sleep(self.random.uniform(0.5, 7))
+            for partition in PARTITIONS:
+                self.write(partition)
+            await asyncio.sleep(self.random.uniform(0, 0.2))
         await self.register()
         if is_planned:
             await standby.promote(has_schemas=True)
@@ -131,6 +167,8 @@ class Story:
         assert not standby.count("has stopped"), standby.lines
         for partition in PARTITIONS:
             await self.take_over(standby, partition)
+        for queue in QUEUES:
+            await self.check_queue(standby, queue, is_exact=is_planned)
         self.client = standby.client
         await self.register()
         for schema_id, text in self.meanings.items():
@@ -150,6 +188,21 @@ class Story:
             if there:
                 assert set(here.values()) <= set(there.values()), "a withdrawn version is alive"
                 assert here[max(here)] == there[max(there)]
+
+    async def check_queue(self, standby, queue, *, is_exact):
+        """Take all jobs, as a worker that offers no settings."""
+        described = await standby.client.describe_queue(queue)
+        assert described.configs["share.delivery.count.limit"] == "7"
+        taken = set()
+        for topic in TOPICS:
+            taken.update(await standby.take_all(queue, topic))
+        unfinished = set()
+        for partition in PARTITIONS:
+            first = self.unfinished[queue].get(partition, 0)
+            copied = self.log_of(*partition).records
+            unfinished.update((*partition, offset) for offset in copied if offset >= first)
+        assert unfinished <= taken, "a queue skips jobs"
+        assert unfinished == taken or not is_exact, "a queue repeats jobs"
 
     async def take_over(self, standby, partition):
         """Check the copy of a partition, and make it the source."""

@@ -55,7 +55,7 @@ async def fill(client, brokers):
         await anext(consumer)
         await consumer.commit()
     async with client.queue("payments", group="jobs") as worker:
-        await anext(worker)
+        await (await anext(worker)).accept()
     await client.register_schema("orders-value", '"string"')
 
     async def is_compacted():
@@ -82,6 +82,10 @@ async def ends_of(client):
         return [0, 0]
 
 
+async def first_job(client):
+    return (await client.describe_queue("jobs")).partitions[0].start_offset
+
+
 async def catch_up(source, standby):
     goal = await ends_of(source)
 
@@ -106,11 +110,9 @@ async def test_standby_takes_over(make_cluster):
     async with Client(old.addresses) as source, Client(new.addresses) as standby:
         await fill(source, old_brokers)
         plan = await distlog(*command, "--dry-run")
-        assert plan.code == 0, plan
-        (warning,) = plan.error.splitlines()
-        assert "will repeat the finished jobs" in warning
+        assert (plan.code, plan.error) == (0, ""), plan
         assert b"topic payments: 1 partition, 4 offsets; read by 'billing'" in plan.output
-        assert b"are not copied: 'jobs'" in plan.output
+        assert b"queues that will follow the source: 'jobs'" in plan.output
         assert b"schemas: 1 new version" in plan.output
         is_done = asyncio.Event()
 
@@ -126,6 +128,10 @@ async def test_standby_takes_over(make_cluster):
             except GroupNotFound:
                 return False
 
+        async def has_queue():
+            queues = await standby.list_queues()
+            return queues and queues[0].topics and await first_job(standby) > 0
+
         writing = asyncio.create_task(write())
         async with killed_afterwards(*command):
             await catch_up(source, standby)
@@ -137,6 +143,7 @@ async def test_standby_takes_over(make_cluster):
             await writing
             await catch_up(source, standby)
             await until(has_group, "the group's offset")
+            await until(has_queue, "the queue's offset")
             expected = await read_all(old_brokers)
             with pytest.raises(InvalidRequest, match="mirror"):
                 await standby.produce("payments", b"too early")
@@ -152,6 +159,13 @@ async def test_standby_takes_over(make_cluster):
         assert await standby.produce("payments", b"new") == 4
         consumer = standby.consume("payments", group="billing", end="latest")
         assert [each.value async for each in consumer] == [b"2", b"new"]
+        assert b"queues that keep their place: 'jobs'" in failover.output
+        values = []
+        async with standby.queue("payments", group="jobs", until_empty=True) as worker:
+            async for job in worker:
+                values.append(job.value)
+                await job.accept()
+        assert values == [b"2", b"new"]
         assert (await standby.describe_topic("orders")).retention_age_ms == 86_400_000
         assert (await standby.describe_topic("users")).is_compacted
         assert (await standby.describe_schemas("orders-value")).versions == {1: 1}

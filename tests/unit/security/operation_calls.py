@@ -51,6 +51,7 @@ NAMING = {
     "ConfigureQueue": log_pb2.ConfigureQueueRequest(
         group=NAME, configs={"errors.deadletterqueue.topic.name": NAME}
     ),
+    "MirrorQueue": log_pb2.MirrorQueueRequest(group=NAME, topics=[{"topic": NAME}]),
     "ResetQueue": log_pb2.ResetOffsetsRequest(group=NAME, topic=NAME, latest=True),
     "ResetOffsets": log_pb2.ResetOffsetsRequest(group=NAME, topic=NAME, latest=True),
 }

@@ -2315,6 +2315,52 @@ class ConfigureQueueResponse(_message.Message):
     is_new: bool
     def __init__(self, is_new: _Optional[bool] = ...) -> None: ...
 
+class MirrorQueueRequest(_message.Message):
+    __slots__ = ("group", "configs", "topics", "dry_run")
+    class ConfigsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CONFIGS_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    configs: _containers.ScalarMap[str, str]
+    topics: _containers.RepeatedCompositeFieldContainer[MirroredQueueTopic]
+    dry_run: bool
+    def __init__(self, group: _Optional[str] = ..., configs: _Optional[_Mapping[str, str]] = ..., topics: _Optional[_Iterable[_Union[MirroredQueueTopic, _Mapping]]] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+
+class MirroredQueueTopic(_message.Message):
+    __slots__ = ("topic", "source", "offsets", "drops", "only_back")
+    class OffsetsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    DROPS_FIELD_NUMBER: _ClassVar[int]
+    ONLY_BACK_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    source: str
+    offsets: _containers.ScalarMap[int, int]
+    drops: bool
+    only_back: bool
+    def __init__(self, topic: _Optional[str] = ..., source: _Optional[str] = ..., offsets: _Optional[_Mapping[int, int]] = ..., drops: _Optional[bool] = ..., only_back: _Optional[bool] = ...) -> None: ...
+
+class MirrorQueueResponse(_message.Message):
+    __slots__ = ("topics",)
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    topics: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class DeleteQueueRequest(_message.Message):
     __slots__ = ("group",)
     GROUP_FIELD_NUMBER: _ClassVar[int]

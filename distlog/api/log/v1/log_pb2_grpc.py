@@ -2979,6 +2979,11 @@ class QueuesStub:
                 request_serializer=log_dot_v1_dot_log__pb2.RedriveQueueRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.RedriveQueueResponse.FromString,
                 _registered_method=True)
+        self.MirrorQueue = channel.unary_unary(
+                '/log.v1.Queues/MirrorQueue',
+                request_serializer=log_dot_v1_dot_log__pb2.MirrorQueueRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.MirrorQueueResponse.FromString,
+                _registered_method=True)
 
 
 class QueuesServicer:
@@ -3087,6 +3092,14 @@ class QueuesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def MirrorQueue(self, request, context):
+        """Gives a queue of a standby the settings and the offsets of its source. `distlog mirror` calls
+        it. It fails with INVALID_REQUEST if the queue has had a worker here.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_QueuesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -3144,6 +3157,11 @@ def add_QueuesServicer_to_server(servicer, server):
                     servicer.RedriveQueue,
                     request_deserializer=log_dot_v1_dot_log__pb2.RedriveQueueRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.RedriveQueueResponse.SerializeToString,
+            ),
+            'MirrorQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.MirrorQueue,
+                    request_deserializer=log_dot_v1_dot_log__pb2.MirrorQueueRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.MirrorQueueResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -3450,6 +3468,33 @@ class Queues:
             '/log.v1.Queues/RedriveQueue',
             log_dot_v1_dot_log__pb2.RedriveQueueRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.RedriveQueueResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MirrorQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Queues/MirrorQueue',
+            log_dot_v1_dot_log__pb2.MirrorQueueRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.MirrorQueueResponse.FromString,
             options,
             channel_credentials,
             insecure,

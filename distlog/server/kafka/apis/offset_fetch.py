@@ -35,9 +35,11 @@ from distlog.server.kafka.messages.offset_fetch import (
 from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.leadership import confirm_groups
 from distlog.server.kafka.steps.permission import check_group
+from distlog.server.kafka.steps.queue_offsets import queue_offsets
 from distlog.server.kafka.steps.topic_ids import OFFSETS_BY_ID, find_uuid, resolve
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
 from distlog.state.groups.stored import CommittedOffset
+from distlog.state.queues.copies import QUEUE_PREFIX
 from distlog.state.tables import is_of_earlier_history
 
 Topic = TypeVar("Topic")
@@ -100,6 +102,8 @@ async def _committed(
     """Return the committed offsets of a group, for topics that the client may describe."""
     access = request.access()
     by_id = request.version >= OFFSETS_BY_ID
+    if group.startswith(QUEUE_PREFIX) and wanted is None and not by_id and refusal is None:
+        return await _of_queue(context, request, group.removeprefix(QUEUE_PREFIX))
     named = merged((_key(each, by_id), each.partition_indexes) for each in wanted or ())
     find = partial(resolve, context.log, access=access, has_caught_up=refusal is None)
     topics = [
@@ -143,6 +147,17 @@ async def _committed(
             if access is None or access.allows(name):
                 topics.append((find_uuid(context.log, name) if by_id else name, name, 0, numbers))
     return GroupOffsets(0, topics, found, unstable)
+
+
+async def _of_queue(context: KafkaContext, request: Request, name: str) -> GroupOffsets:
+    try:
+        found = await queue_offsets(context, request, name)
+    except DistlogError as error:
+        return _refusal(request, GroupOffsets(group_code_of(error), [], {}))
+    numbers_of: dict[str, list[int]] = {}
+    for topic, number in found:
+        numbers_of.setdefault(topic, []).append(number)
+    return GroupOffsets(0, [(topic, topic, 0, each) for topic, each in numbers_of.items()], found)
 
 
 def _refusal(request: Request, refused: GroupOffsets) -> GroupOffsets:

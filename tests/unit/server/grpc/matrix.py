@@ -144,6 +144,7 @@ ConfigureQueue group:mail       - - - - - - +
 ResetQueue group:mail           - - - - - - +
 DeleteQueue group:mail          - - - - - - +
 RedriveQueue group:mail         - - - - - - +
+MirrorQueue group:mail          - - - - - - +
 RegisterSchema orders-1         - + - - - + +
 RegisterSchema bills            - - - - - - +
 FindSchema orders-1             - + + + + + +
@@ -278,6 +279,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "ResetQueue": lambda group: log_pb2.ResetOffsetsRequest(group=named(group), earliest=True),
     "DeleteQueue": lambda group: log_pb2.DeleteQueueRequest(group=named(group)),
     "RedriveQueue": lambda group: log_pb2.RedriveQueueRequest(group=named(group)),
+    "MirrorQueue": lambda group: log_pb2.MirrorQueueRequest(group=named(group)),
     "RegisterSchema": lambda topic: log_pb2.RegisterSchemaRequest(
         subject=f"{topic}-value", schema=SCHEMA
     ),

@@ -49,7 +49,7 @@ ACTIONS = {
         "DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime SetQuota AbortTransaction "
         "Backup ConfigureQueue ResetQueue DeleteQueue RedriveQueue DeleteSchemas ConfigureSchemas "
         "RemoveShard ReplaceShard PlanMove StartMove CancelMove ResumeMove SetDraining "
-        "DiscardStaleCopies"
+        "DiscardStaleCopies MirrorQueue"
     ),
 }
 

@@ -1,0 +1,196 @@
+"""A mirror copies the settings and the first unfinished jobs of queues."""
+
+import asyncio
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.errors import GroupNotFound, InvalidRequest, NotAuthorized, Unreachable, UpgradeNeeded
+from distlog.mirror import target
+from distlog.mirror.preview import preview
+from distlog.state.configs import TAKES_DEAD_LETTERS
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC, ORDERED, START
+from tests.simulation.mirror.fake_source import DISTLOG_ID, Sites, simulated
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+
+# Long enough for the round after the one in which the topics are created.
+ROUNDS_S = 12
+
+
+def fill(sites, name="t", partition_count=1):
+    sites.source.cluster_id = DISTLOG_ID
+    sites.source.create(name, partition_count)
+    for log in sites.source.by_name[name].logs:
+        log.append(*(b"%d" % number for number in range(5)))
+
+
+async def starts_of(sites, queue="q"):
+    return [each.start_offset for each in (await sites.client.describe_queue(queue)).partitions]
+
+
+async def offsets_taken(sites, topic="t"):
+    return sorted(offset for _, _, offset in await sites.take_all("q", topic))
+
+
+@run_by(simulated)
+async def test_copy_has_the_settings_but_no_pause(sites):
+    fill(sites)
+    sites.source.create("t.dead", configs={TAKES_DEAD_LETTERS: "true"})
+    kept = {DEAD_LETTER_TOPIC: "t.dead", ORDERED: "true", "share.delivery.count.limit": "2"}
+    configs = kept | {"distlog.pause.enable": "true", START: "latest", "of.a.later.release": "1"}
+    sites.source.put_queue("q", {"t": [3]}, configs)
+    await sites.run(ROUNDS_S)
+    copy = await sites.client.describe_queue("q")
+    assert (kept | {START: "earliest"}).items() <= copy.configs.items()
+    assert copy.configs["share.isolation.level"] == "read_uncommitted"
+    assert not copy.is_paused
+    sites.source.put_queue("q", {"t": [3]})
+    await sites.run()
+    assert (await sites.client.describe_queue("q")).configs[DEAD_LETTER_TOPIC] == ""
+    await sites.fail_over()
+    assert sites.count("queues that keep their place: 'q'")
+    assert await offsets_taken(sites) == [3, 4]
+
+
+@run_by(simulated)
+async def test_queue_exists_before_the_second_round(sites):
+    fill(sites)
+    sites.source.put_queue("q", {"t": [3]})
+    await sites.run(1)
+    await sites.fail_over()
+    assert set(await offsets_taken(sites)) >= {3, 4}
+
+
+@run_by(simulated)
+async def test_queue_goes_back_while_its_topic_is_interrupted(sites):
+    fill(sites)
+    sites.source.put_queue("q", {"t": [4]})
+    await sites.run(ROUNDS_S)
+    mirror = sites.mirror()
+    # Nothing is read, so the last records are never compared.
+    await mirror.topics.survey()
+    for offset, expected in (1, 1), (5, 1):
+        sites.source.put_queue("q", {"t": [offset]})
+        assert await mirror.queues.copy() == []
+        assert await starts_of(sites) == [expected]
+
+
+@run_by(simulated)
+async def test_deleted_progress_begins_at_the_earliest_job(sites):
+    fill(sites)
+    sites.source.put_queue("q", {"t": [4]})
+    await sites.run(ROUNDS_S)
+    sites.source.put_queue("q", {})
+    await sites.run()
+    assert await starts_of(sites) == []
+    assert await offsets_taken(sites) == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_queue_stays_after_its_first_worker(shard_count):
+    async def story(shards):
+        async with client_of(shards[0]) as client:
+            sites = Sites(shards[0], client)
+            fill(sites, partition_count=2)
+            sites.source.put_queue("q", {"t": [3, 4]})
+            await sites.run(ROUNDS_S, shards=str(shard_count - 1))
+            assert await starts_of(sites) == [3, 4]
+            assert await offsets_taken(sites) == [3, 4, 4]
+            await shards.restart_all()
+            await shards.ready()
+            sites.source.put_queue("q", {"t": [0, 0]}, {"share.delivery.count.limit": "2"})
+            await sites.promote()
+            assert sites.count("has had a worker here") == 1
+            assert await starts_of(sites) == [5, 5]
+            assert (await client.describe_queue("q")).configs["share.delivery.count.limit"] == "5"
+
+    sharded(story, shard_count)
+
+
+@run_by(simulated)
+async def test_prepared_queue_is_adopted(sites):
+    fill(sites)
+    sites.source.put_queue("q", {"t": [2]}, has_workers=True)
+    await sites.client.configure_queue("q")
+    await sites.promote()
+    assert await starts_of(sites) == [2]
+    assert sites.count("queue 'q' still has workers at the source")
+    assert not sites.count("begin anew")
+
+
+@run_by(simulated)
+async def test_queue_is_not_moved_in_an_ordinary_topic(sites):
+    fill(sites)
+    sites.source.put_queue("q", {"t": [2]})
+    await sites.run(ROUNDS_S)
+    mirror = sites.mirror()
+    await mirror.topics.survey()
+    await sites.fail_over()
+    sites.source.put_queue("q", {"t": [0]})
+    # This run does not know of the promotion yet.
+    await mirror.queues.copy()
+    assert sites.count("t is no mirror of this source") == 1
+    await sites.run()
+    assert sites.count("queue 'q' is not moved in 't'") == 1
+    assert await starts_of(sites) == [2]
+
+
+@run_by(simulated)
+async def test_only_selected_queues_of_selected_topics_are_copied(sites):
+    fill(sites)
+    fill(sites, "other")
+    for name, topic in ("q", "t"), ("q-other", "other"), ("r", "t"):
+        sites.source.put_queue(name, {topic: [1]})
+    assert await preview(sites.mirror("t", "q.*")) == []
+    assert sites.count("queues that will follow the source: 'q'") == 1
+    assert not await sites.client.list_queues()
+    await sites.run(topics="t", groups="q.*")
+    assert [each.name for each in await sites.client.list_queues()] == ["q"]
+
+
+@pytest.mark.parametrize(
+    "error", [NotAuthorized("mirror", "administer", "group:q", "1"), UpgradeNeeded("Copies", "n1")]
+)
+@run_by(simulated)
+async def test_refused_queue_warns_and_blocks_no_promotion(sites, *, monkeypatch, error):
+    async def refuse(*_):
+        raise error
+
+    monkeypatch.setattr(target, "mirror_queue", refuse)
+    fill(sites)
+    sites.source.put_queue("q", {"t": [2]})
+    assert await preview(sites.mirror()) == []
+    assert sites.count("begin anew") == 1
+    await sites.promote()
+    assert sites.count("queue 'q' is not copied") == 2
+    assert sites.count("begin anew") == 2
+    with pytest.raises(GroupNotFound):
+        await sites.client.describe_queue("q")
+
+
+@run_by(simulated)
+async def test_failed_copy_is_reported_and_repeated(sites, *, monkeypatch):
+    async def fail(*_):
+        raise Unreachable("n1", "it is down")
+
+    fill(sites)
+    sites.source.put_queue("q", {"t": [2]})
+    mirror = sites.mirror()
+    running = asyncio.create_task(mirror.run())
+    with monkeypatch.context() as patch:
+        patch.setattr(target, "mirror_queue", fail)
+        await asyncio.sleep(ROUNDS_S)
+        assert "not all queues are copied" in mirror.status()
+    await asyncio.sleep(ROUNDS_S)
+    assert await starts_of(sites) == [2]
+    running.cancel()
+
+
+@run_by(simulated)
+async def test_invalid_setting_creates_no_queue(sites):
+    request = log_pb2.MirrorQueueRequest(group="q", configs={ORDERED: "perhaps"})
+    with pytest.raises(InvalidRequest, match=ORDERED):
+        await target.mirror_queue(sites.client, request)
+    assert not await sites.client.list_queues()
