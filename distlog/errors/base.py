@@ -34,7 +34,11 @@ class DistlogError(Exception):
 
     def fields(self) -> dict[str, Any]:
         """Return the error's fields by name, in the order of their declaration."""
-        return {field.name: getattr(self, field.name) for field in dataclasses.fields(self)}
+        values = {field.name: getattr(self, field.name) for field in dataclasses.fields(self)}
+        # An error that no transaction has caused keeps the fields that programs know.
+        if values.get("transactional_id", "") is None:
+            del values["transactional_id"]
+        return values
 
     def metadata(self) -> dict[str, str]:
         """Return the fields as strings for google.rpc.ErrorInfo, without those that are None."""
