@@ -81,7 +81,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--groups",
         type=pattern,
         metavar="REGEX",
-        help="the groups, by their whole names; '' for none (default: all)",
+        help="the groups and queues, by their whole names; '' for none (default: all)",
     )
     parser.add_argument(
         "--shards", type=placement, metavar="all|N,...", help="the shards for new topics"

@@ -175,6 +175,10 @@ async def test_node_that_starts_cut_off_gives_no_list(cluster):
     await asyncio.sleep(FORGOTTEN_S)
     port = await port_of(lost)
     assert await listing(await connect_as(port, "librdkafka", "2.16.2"), "default") is None
+    assert await listing(await connect_as(port, "kafka-python", "3.0.12"), "default") is None
+    member = await connect_as(port, "kafka-python", "3.0.12")
+    assert await member.call(request(FIND_COORDINATOR.key, 1, {"key": "g"}))
+    assert (await listing(member, "default")).hosts == {lost.name}
     # aiokafka ignores a response without brokers.  At its start, it must try its next address.
     connection = await port.connect()
     running = request(METADATA.key, AIOKAFKA_METADATA_VERSION, {"topics": [{"name": "default"}]})

@@ -84,7 +84,9 @@ async def metadata(
     operations = await topic_operations(context, request, names_shown)
     brokers = all_brokers(context, request.caller.listener)
     may_be_aiokafka = not request.caller.software and request.version <= AIOKAFKA_METADATA_VERSION
-    if is_dead_end(context, brokers):
+    # A member of kafka-python ends if it gets no list while it searches for its coordinator.
+    needs_list = request.caller.needs_live_broker and request.caller.awaits_coordinator
+    if is_dead_end(context, brokers) and not needs_list:
         # A running aiokafka names its topics, and its FindCoordinator may follow on this
         # connection.  At its start it names none, and must try its next address.
         if not (may_be_aiokafka and body.topics):
