@@ -1,10 +1,18 @@
-"""Names of logs."""
+"""Names of logs, and the partitions of keys."""
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
-from distlog.records.partitions import log_name, split_log_name
+from distlog.records.partitions import (
+    TOGETHER_SIZE_MAX,
+    log_name,
+    partition_of_key,
+    partitions_of_keys,
+    split_log_name,
+)
 
 
 @pytest.mark.parametrize(
@@ -21,3 +29,15 @@ from distlog.records.partitions import log_name, split_log_name
 def test_a_name_tells_topic_and_partition(topic: str, partition: int, name: str) -> None:
     assert log_name(topic, partition) == name
     assert split_log_name(name) == (topic, partition)
+
+
+def test_keys_hash_together_as_alone():
+    random = Random(1)
+    for size in (*range(41), TOGETHER_SIZE_MAX, TOGETHER_SIZE_MAX + 1):
+        # The largest products must stay in their lanes.
+        alike = [*(random.randbytes(size) for _ in range(20)), b"\xff" * size, bytes(size)]
+        mixed = [key[: random.randrange(size + 1)] for key in alike * 9]
+        for keys in alike, mixed:
+            for count in 7, 1 << 31:
+                expected = {key: partition_of_key(key, count) for key in keys}
+                assert partitions_of_keys(keys, count) == expected
