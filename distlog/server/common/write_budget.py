@@ -81,25 +81,27 @@ class WriteBudget:
         """Bytes that are held."""
         return self.small.size + self.large.size
 
-    def hold(self, size: int, *, is_first: bool) -> None:
+    def hold(self, size: int, *, is_first: bool, message_size: int = 0) -> None:
         """Count a message that has arrived.
 
         Args:
             is_first: The connection has no other unanswered messages.
+            message_size: For a part of a bundle, the size of that bundle, which chooses the share.
         """
         if is_first:
             self.holder_count += 1
-        self.share_of(size).size += size
+        self.share_of(message_size or size).size += size
 
-    def release(self, size: int, *, is_last: bool) -> None:
+    def release(self, size: int, *, is_last: bool, message_size: int = 0) -> None:
         """Release an answered message.
 
         Args:
             is_last: The connection has no other unanswered messages.
+            message_size: As for `hold`.
         """
         if is_last:
             self.holder_count -= 1
-        self.share_of(size).release(size)
+        self.share_of(message_size or size).release(size)
 
     def is_beyond_share(self, size: int) -> bool:
         """Tell whether `size` unanswered bytes exceed one connection's equal part of the budget."""

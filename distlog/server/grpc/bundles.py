@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from distlog.api.bundles import BUNDLE_COUNT_MAX, BUNDLE_SIZE_MAX, Bundle
+from distlog.api.bundles import BUNDLE_COUNT_MAX, LARGE_BUNDLE_SIZE_MAX, Bundle
 from distlog.api.large_field import SIZED
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import InvalidRequest
@@ -24,8 +24,9 @@ class StreamBundles:
         """Return the requests in a message.  Raises InvalidRequest for a malformed bundle."""
         if not (self.is_agreed and data.startswith(BUNDLE_TAG)):
             return (data,)
-        if len(data) > BUNDLE_SIZE_MAX:
+        if len(data) > LARGE_BUNDLE_SIZE_MAX:
             raise _malformed()
+        # This also limits the fields of all parts together.
         message = parse(log_pb2.ProduceBatchRequest, data)
         if len(message.bundle) > BUNDLE_COUNT_MAX or len(message.ListFields()) > 1:
             raise _malformed()
@@ -65,7 +66,7 @@ def _message_of(bundle: Bundle) -> log_pb2.ProduceBatchResponse:
 
 def _malformed() -> InvalidRequest:
     problem = (
-        f"must be the only field of a message of at most {BUNDLE_SIZE_MAX} bytes, with at most "
-        f"{BUNDLE_COUNT_MAX} requests that are no bundles"
+        f"must be the only field of a message of at most {LARGE_BUNDLE_SIZE_MAX} bytes, with at "
+        f"most {BUNDLE_COUNT_MAX} requests that are no bundles"
     )
     return InvalidRequest("bundle", problem)

@@ -61,7 +61,8 @@ def parse(message_class: type[Message], data: bytes) -> Any:
 def check_field_count(descriptor: Descriptor, data: bytes) -> None:
     """Raise InvalidRequest for a serialized request with too many fields and list elements.
 
-    The fields of the request's records count too.  Raises DecodeError if `data` is no message.
+    The fields of its records, and of the requests in its bundle, count too.
+    Raises DecodeError if `data` is no message.
     """
     # A stack of the messages that contain `position`: their inner messages by tag, and their end.
     within = [(_inner_messages(descriptor), len(data))]
@@ -90,7 +91,10 @@ def check_field_count(descriptor: Descriptor, data: bytes) -> None:
 def _inner_messages(descriptor: Descriptor) -> dict[int, Descriptor]:
     """Return, by tag, the fields of a message that hold messages whose fields are counted too."""
     fields = (each for each in descriptor.fields if each.name in ("records", "appends", "commit"))
-    return {each.number << 3 | SIZED: each.message_type for each in fields if each.message_type}
+    inner = {each.number << 3 | SIZED: each.message_type for each in fields if each.message_type}
+    if bundle := descriptor.fields_by_name.get("bundle"):
+        inner[bundle.number << 3 | SIZED] = descriptor
+    return inner
 
 
 def not_a_message(message_class: type[Message]) -> InvalidRequest:

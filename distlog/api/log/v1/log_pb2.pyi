@@ -271,7 +271,7 @@ class ProduceBatchRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., block: _Optional[bytes] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., traceparent: _Optional[str] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., records: _Optional[_Iterable[_Union[NewRecord, _Mapping]]] = ..., expected_offset: _Optional[int] = ..., wants_bundles: _Optional[bool] = ..., bundle: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ProduceBatchResponse(_message.Message):
-    __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count", "producer_byte_rate", "is_throttled", "has_shards", "takes_bundles", "bundle")
+    __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count", "producer_byte_rate", "is_throttled", "has_shards", "takes_bundles", "bundle", "bundle_size_max")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     RECORD_COUNT_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
@@ -283,6 +283,7 @@ class ProduceBatchResponse(_message.Message):
     HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     TAKES_BUNDLES_FIELD_NUMBER: _ClassVar[int]
     BUNDLE_FIELD_NUMBER: _ClassVar[int]
+    BUNDLE_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     record_count: int
     duplicate: bool
@@ -294,7 +295,8 @@ class ProduceBatchResponse(_message.Message):
     has_shards: bool
     takes_bundles: bool
     bundle: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., has_shards: _Optional[bool] = ..., takes_bundles: _Optional[bool] = ..., bundle: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    bundle_size_max: int
+    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., has_shards: _Optional[bool] = ..., takes_bundles: _Optional[bool] = ..., bundle: _Optional[_Iterable[bytes]] = ..., bundle_size_max: _Optional[int] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "reason", "text", "metadata")

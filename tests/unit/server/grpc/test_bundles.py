@@ -2,21 +2,25 @@
 
 import pytest
 
-from distlog.api.bundles import BUNDLE_COUNT_MAX, BUNDLE_SIZE_MAX
+from distlog.api.bundles import BUNDLE_COUNT_MAX, BUNDLE_SIZE_MAX, LARGE_BUNDLE_SIZE_MAX
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.streams import responses_in
 from distlog.errors import InvalidRequest
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.bundles import joined
+from distlog.server.grpc.requests import FIELD_COUNT_MAX
 from tests.support.grpc_server import refusal, serve
 from tests.support.running import run_by
 from tests.unit.server.grpc.producing import bundle, next_responses, request, round_trips
 
 GOOD = request(b"good")
+EMPTY_RECORDS = log_pb2.ProduceBatchRequest(records=[{}] * (FIELD_COUNT_MAX // 2))
 MALFORMED = {
     "nested": bundle(GOOD, bundle(GOOD)),
     "too many": bundle(*[GOOD] * (BUNDLE_COUNT_MAX + 1)),
-    "too large": bundle(GOOD, request(bytes(BUNDLE_SIZE_MAX))),
+    "too large": bundle(GOOD, request(bytes(LARGE_BUNDLE_SIZE_MAX))),
+    # Each part alone is within the limit.
+    "too many fields": bundle(*[EMPTY_RECORDS] * 3),
     "no request": log_pb2.ProduceBatchRequest(bundle=[GOOD.SerializeToString(), b"\xff"]),
     "beside a block": request(b"x", bundle=[GOOD.SerializeToString()]),
 }
@@ -80,6 +84,23 @@ async def test_limits_count_parts(server, *, partition_count, taken_count):
     server.node.release()
     offsets = [response.base_offset for response in await next_responses(stream, 100)]
     assert offsets == [n // partition_count for n in range(100)]
+
+
+@run_by(serve)
+async def test_large_bundle_leaves_the_budget_for_small_writes_alone(server):
+    stream = await agreed_stream(server)
+    await stream.write(GOOD)
+    assert (await stream.read()).bundle_size_max == LARGE_BUNDLE_SIZE_MAX
+    server.node.holding = True
+    parts = [request(bytes(20_000))] * 100
+    await stream.write(bundle(*parts))
+    await server.node.until(lambda: server.node.held)
+    budget = server.listener.budget
+    assert (budget.small.size, budget.large.size) == (0, 100 * parts[0].ByteSize())
+    server.node.holding = False
+    server.node.release()
+    assert [each.base_offset for each in await next_responses(stream, 100)] == list(range(2, 102))
+    assert budget.small.size == 0
 
 
 @run_by(serve)
