@@ -14,9 +14,8 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from distlog.base.runtime import SystemClock
 
@@ -41,16 +40,20 @@ class CallbackThread:
 
     def __init__(self) -> None:
         self._thread = threading.Thread(target=self._work, name="distlog callbacks", daemon=True)
-        # The first callback stays here while it runs.
-        self._waiting: deque[Callable[[], object]] = deque()
-        self._posted = threading.Event()
+        # For each callback: its context, itself, and its arguments.  The first stays while it runs.
+        self.waiting: deque[tuple[Any, ...]] = deque()
+        # Unlocked to wake the thread.  An Event would not do: `set` waits for a lock, which a
+        # caller may hold while its signal handler waits for the event loop.
+        self._posted = threading.Lock()
         # When the first callback began, or became due, on the monotonic clock.
         self._began_at = 0.0
         self._is_ended = False
+        # A second thread, for `call_aside`.  Most programs never need it.
+        self._aside: CallbackThread | None = None
 
     @property
     def is_full(self) -> bool:
-        return len(self._waiting) >= WAITING_COUNT_MAX
+        return len(self.waiting) >= WAITING_COUNT_MAX
 
     @property
     def is_current(self) -> bool:
@@ -62,11 +65,33 @@ class CallbackThread:
 
     def post(self, callback: Callable[..., object], *arguments: object) -> None:
         """Queue a callback, with the caller's context variables."""
-        if not self._waiting:
+        self.post_in_context((contextvars.copy_context(), callback, *arguments))
+
+    def post_in_context(self, call: tuple[Any, ...]) -> None:
+        """Queue the arguments of `Context.run`."""
+        if not self.waiting:
             self._began_at = SystemClock.monotonic()
-        self._waiting.append(partial(contextvars.copy_context().run, callback, *arguments))
-        if not self._posted.is_set():
-            self._posted.set()
+        self.waiting.append(call)
+        if self._posted.locked():
+            self._wake()
+
+    def _wake(self) -> None:
+        # Another thread may have been faster.
+        with contextlib.suppress(RuntimeError):
+            self._posted.release()
+
+    def post_aside(self, function: Callable[[], object]) -> None:
+        """Queue a function for the second thread.  Only the event loop calls this."""
+        if self._aside is None:
+            aside = CallbackThread()
+            try:
+                aside.start()
+            except RuntimeError:
+                # The process is ending, or gets no further thread.
+                function()
+                return
+            self._aside = aside
+        self._aside.post(function)
 
     def offer(self, callback: Callable[..., object], *arguments: object) -> None:
         """Like `post`, but drop the callback if too many wait."""
@@ -75,23 +100,28 @@ class CallbackThread:
 
     def catch_up(self, timeout_s: float = CALLBACK_TIMEOUT_S) -> bool:
         """Wait for the queued callbacks.  Return False once one has run for `timeout_s`."""
-        if not self._waiting or self.is_current or not self._thread.is_alive():
+        if not self.waiting or self.is_current or not self._thread.is_alive():
             return True
 
         def left_s() -> float:
             return self._began_at + timeout_s - SystemClock.monotonic()
 
-        reached = threading.Event()
-        if left_s() > 0:
-            self.post(reached.set)
-            while left_s() > 0 and not reached.wait(left_s()):
-                pass
-        return reached.is_set()
+        if left_s() <= 0:
+            return False
+        reached = threading.Lock()
+        reached.acquire()
+        self.post(reached.release)
+        while not reached.acquire(timeout=max(0, left_s())):
+            if left_s() <= 0:
+                return False
+        return True
 
     def end(self) -> None:
         """End the thread as soon as no callback waits."""
         self._is_ended = True
-        self._posted.set()
+        self._wake()
+        if self._aside is not None:
+            self._aside.end()
 
     @contextlib.contextmanager
     def taking_logs(self) -> Iterator[None]:
@@ -104,34 +134,50 @@ class CallbackThread:
             _current.callbacks = None
 
     def _work(self) -> None:
-        while self._waiting or not self._is_ended:
-            self._posted.wait()
-            self._posted.clear()
-            while self._waiting:
+        run = contextvars.Context.run
+        waiting = self.waiting
+        while waiting or not self._is_ended:
+            self._posted.acquire()
+            while waiting:
                 self._began_at = SystemClock.monotonic()
                 try:
-                    self._waiting[0]()
+                    run(*waiting[0])
                 except BaseException:
                     # The failing callback may be a logging handler.
                     with contextlib.suppress(Exception):
                         logger.exception("a callback of the program has raised an exception")
-                self._waiting.popleft()
+                waiting.popleft()
 
 
-class CallbackFuture(Future[Result]):
-    """A future whose callbacks never run in the event loop of a `SyncClient`."""
-
-    def add_done_callback(self, fn: Callable[[Future[Result]], object]) -> None:
-        super().add_done_callback(partial(_call_outside_loop, contextvars.copy_context(), fn))
-
-
-def _call_outside_loop(
-    context: contextvars.Context, callback: Callable[[Result], object], argument: Result
+def call_back(
+    context: contextvars.Context | None, callback: Callable[[Result], object], future: Result
 ) -> None:
+    """Run the callback of a future, but not in the event loop of a `SyncClient`.
+
+    Args:
+        context: The context variables for the thread of the callbacks; None if there are none.
+    """
     if callbacks := getattr(_current, "callbacks", None):
-        callbacks.post(context.run, callback, argument)
+        callbacks.post_in_context((context or contextvars.Context(), callback, future))
+        return
+    try:
+        callback(future)
+    except Exception:
+        # As for the futures of the standard library.
+        logging.getLogger("concurrent.futures").exception(
+            "exception calling callback for %r", future
+        )
+
+
+def call_aside(function: Callable[[], object]) -> None:
+    """Call a function that may wait for a caller's lock, but not in the loop of a `SyncClient`.
+
+    The function does not queue behind the callbacks either, because one of them may wait for it.
+    """
+    if callbacks := getattr(_current, "callbacks", None):
+        callbacks.post_aside(function)
     else:
-        callback(argument)
+        function()
 
 
 def report(callback: Callable[[Result], object], argument: Result) -> None:

@@ -6,7 +6,6 @@ dict of ASCII names and bytes.  It has no null, no delay and no time of its own.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from distlog.api.large_field import varint
@@ -23,42 +22,11 @@ HEADER_VALUE_TAG = b"\x12"
 PREFIX_COUNT_MAX = 4096
 NAME_LENGTH_MAX = 256
 
-
-class _Prefixes(dict[Any, bytes]):
-    """Caches the bytes before a field's contents.  A hit of `lru_cache` takes twice as long."""
-
-    def __init__(self, encode: Callable[[Any], bytes]) -> None:
-        self._encode = encode
-
-    def __missing__(self, key: object) -> bytes:
-        prefix = self._encode(key)
-        if len(self) >= PREFIX_COUNT_MAX:
-            self.clear()
-        self[key] = prefix
-        return prefix
-
-
-class _UnusualName(Exception):
-    """A header's name needs the general checks."""
-
-
-def _prefix(tag: bytes, size: int) -> bytes:
-    """Return the bytes before a field that protobuf leaves out if it is empty."""
-    return tag + varint(size) if size else b""
-
-
-def _header_prefix(header: tuple[str, int]) -> bytes:
-    """Return the bytes before a header's value, given its name and the size of its value."""
-    name, size = header
-    if name == DELIVER_AT or len(name) > NAME_LENGTH_MAX or not name.isascii():
-        raise _UnusualName
-    fields = _prefix(HEADER_NAME_TAG, len(name)) + name.encode() + _prefix(HEADER_VALUE_TAG, size)
-    return HEADER_TAG + varint(len(fields) + size) + fields
-
-
-_KEY_PREFIXES = _Prefixes(lambda size: KEY_TAG + varint(size))
-_VALUE_PREFIXES = _Prefixes(lambda size: _prefix(VALUE_TAG, size))
-_HEADER_PREFIXES = _Prefixes(_header_prefix)
+# The bytes before a field's contents, by its size; for a header's value, also by the header's name.
+# A hit of `lru_cache` would take three times as long.
+_KEY_PREFIXES: dict[int, bytes] = {}
+_VALUE_PREFIXES: dict[int, bytes] = {}
+_HEADER_PREFIXES: dict[tuple[str, int], bytes] = {}
 
 
 def usual_record(value: object, key: object, headers: Any) -> bytes | None:
@@ -70,15 +38,16 @@ def usual_record(value: object, key: object, headers: Any) -> bytes | None:
     if type(value) is not bytes:
         return None
     if type(key) is bytes:
-        start = _KEY_PREFIXES[len(key)] + key
+        start = (_KEY_PREFIXES.get(len(key)) or _key_prefix(len(key))) + key
     elif key is not None:
         return None
     elif headers:
         start = b""
     else:
         return value
+    value_prefix = _VALUE_PREFIXES.get(len(value)) or _value_prefix(len(value))
     if not headers:
-        return start + _VALUE_PREFIXES[len(value)] + value
+        return start + value_prefix + value
     kind = type(headers)
     if kind is dict:
         headers = headers.items()
@@ -91,9 +60,38 @@ def usual_record(value: object, key: object, headers: Any) -> bytes | None:
         name, content = pair
         if type(name) is not str or type(content) is not bytes:
             return None
-        try:
-            parts += _HEADER_PREFIXES[name, len(content)], content
-        except _UnusualName:
+        prefix = _HEADER_PREFIXES.get((name, len(content))) or _header_prefix(name, len(content))
+        if prefix is None:
             return None
-    parts += _VALUE_PREFIXES[len(value)], value
+        parts += prefix, content
+    parts += value_prefix, value
     return b"".join(parts)
+
+
+def _prefix(tag: bytes, size: int) -> bytes:
+    """Return the bytes before a field that protobuf leaves out if it is empty."""
+    return tag + varint(size) if size else b""
+
+
+def _header_prefix(name: str, size: int) -> bytes | None:
+    """Return the bytes before a header's value; None if the name needs the general checks."""
+    if name == DELIVER_AT or len(name) > NAME_LENGTH_MAX or not name.isascii():
+        return None
+    fields = _prefix(HEADER_NAME_TAG, len(name)) + name.encode() + _prefix(HEADER_VALUE_TAG, size)
+    prefix = HEADER_TAG + varint(len(fields) + size) + fields
+    return _cached(_HEADER_PREFIXES, (name, size), prefix)
+
+
+def _key_prefix(size: int) -> bytes:
+    return _cached(_KEY_PREFIXES, size, KEY_TAG + varint(size))
+
+
+def _value_prefix(size: int) -> bytes:
+    return _cached(_VALUE_PREFIXES, size, _prefix(VALUE_TAG, size))
+
+
+def _cached(prefixes: dict[Any, bytes], key: object, prefix: bytes) -> bytes:
+    if len(prefixes) >= PREFIX_COUNT_MAX:
+        prefixes.clear()
+    prefixes[key] = prefix
+    return prefix

@@ -8,7 +8,7 @@ Topic names contain no colon, so the text is unambiguous.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
 from itertools import groupby
 from typing import NamedTuple
@@ -56,17 +56,23 @@ def partition_of_key(key: bytes, partition_count: int) -> int:
     return (murmur2(key) & 0x7FFF_FFFF) % partition_count
 
 
-def partitions_of_keys(keys: Iterable[bytes], partition_count: int) -> dict[bytes, int]:
-    """Return `partition_of_key` by key, up to ten times as fast."""
-    partitions: dict[bytes, int] = {}
-    for size, group in groupby(sorted(keys, key=len), len):
+def partitions_of_keys(keys: Sequence[bytes], partition_count: int) -> list[int]:
+    """Return `partition_of_key` for each key, up to ten times as fast."""
+    if len(keys) >= TOGETHER_COUNT_MIN:
+        size, *other_sizes = set(map(len, keys))
+        if other_sizes:
+            return _partitions_by_size(keys, partition_count)
+        if size <= TOGETHER_SIZE_MAX:
+            return [number % partition_count for number in _positive_hashes(keys, size)]
+    return [partition_of_key(key, partition_count) for key in keys]
+
+
+def _partitions_by_size(keys: Sequence[bytes], partition_count: int) -> list[int]:
+    by_key: dict[bytes, int] = {}
+    for _, group in groupby(sorted(set(keys), key=len), len):
         alike = list(group)
-        if len(alike) < TOGETHER_COUNT_MIN or size > TOGETHER_SIZE_MAX:
-            found = [partition_of_key(key, partition_count) for key in alike]
-        else:
-            found = [number % partition_count for number in _positive_hashes(alike, size)]
-        partitions.update(zip(alike, found, strict=True))
-    return partitions
+        by_key.update(zip(alike, partitions_of_keys(alike, partition_count), strict=True))
+    return [by_key[key] for key in keys]
 
 
 def _positive_hashes(keys: Sequence[bytes], size: int) -> tuple[int, ...]:

@@ -78,6 +78,7 @@ INTERNAL = {
         "take",
         "take_batch",
         "warn_of_losses",
+        "withdraw",
     },
 }
 # Parameters that only distlog passes.  `*given` holds the positional arguments of overloads.

@@ -2,8 +2,11 @@
 
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
+
+TESTS = str(Path(__file__).parents[1])
 
 
 @contextmanager
@@ -29,3 +32,26 @@ def passing_through(error, function, *, below):
     finally:
         sys.setprofile(None)
     assert raised.value is error
+
+
+class Signal:
+    """Raises once, at the nth place where Python checks for signals: around a call."""
+
+    def __init__(self, number):
+        self.left_count = number
+
+    def call(self, function, *arguments):
+        sys.setprofile(self._check)
+        try:
+            return function(*arguments)
+        finally:
+            sys.setprofile(None)
+
+    def _check(self, frame, event, argument):
+        if event == "c_return" and argument.__name__ == "__enter__":
+            # Python 3.14 checks here too, and then even a plain `with lock` keeps its lock.
+            return
+        if event in ("call", "c_return") and not frame.f_code.co_filename.startswith(TESTS):
+            self.left_count -= 1
+            if self.left_count == -1:
+                raise TimeoutError

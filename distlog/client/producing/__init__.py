@@ -3,14 +3,15 @@
     SyncProducer --> Intake --+
                               v
                           Producer --> Pipeline --> a Window and a Sender for each shard
-                              |            |
+                              |            |             '--> Pages --> the futures
                               +------------+--> Backlog --> the client's groups and queues
 
     producer, intake      take records from the program; `partitioning` chooses their partitions
     window, sender        cut blocks, number them, and send them again after a broken stream
     pipeline, opening     get the producer's identity, and decide what a failure means
     backlog, losses       tell consumers which records are unacknowledged, or have failed
-    futures, callers      find out which thread or task receives a failure
+    pages                 hold each record's outcome, for `futures` and `sync_future`
+    callers               finds out which thread or task produces a record, or receives its failure
     authors, inputs       know which loop that thread or task works for, and on what
     single_records, sharded_records, repeats   `Client.produce`
     atomic_writes         transactions; like `Client.produce`, they borrow `identities`
@@ -29,9 +30,9 @@ A producer ends in one of four ways:
     give_up   a `with` block, on an exception   briefly   are logged
     drop      `give_up`, or a closing client    no        are logged
 
-The client's event loop owns all state.  Other threads only add to an intake, read the backlog, and
-note receipts, retries, turned-down calls and the ends of inputs.  Signal handlers may do that too:
-the only lock is reentrant, and is taken only after a failure.
+The client's event loop owns all state.  Other threads only add to an intake, use pages, read the
+backlog, and note receipts, retries, turned-down calls and the ends of inputs.  Signal handlers may
+do that too: the event loop waits only for one lock, which is reentrant, and only after a failure.
 
 Invariants:
 

@@ -33,6 +33,10 @@ class Turns:
         self._turn = 0
         # How many more records the current turn takes.
         self._left_count = 0
+        # The partition of turn 0, for this producer and this number of partitions.
+        self._first = 0
+        self._producer_id = 0
+        self._partition_count = 0
 
     def choose(self, producer_id: int, partition_count: int, open_count: int) -> int:
         """Return the partition of the next record.
@@ -40,15 +44,22 @@ class Turns:
         Args:
             open_count: The number of blocks that the producer is filling.
         """
-        if self._left_count and open_count > OPEN_COUNT:
+        if open_count <= OPEN_COUNT:
+            self._turn += 1
+            self._left_count = 0
+        elif self._left_count:
             self._left_count -= 1
         else:
             self._turn += 1
-            self._left_count = max(0, min(open_count - OPEN_COUNT, RUN_COUNT_MAX - 1))
-        # The id is hashed: the ids of a script's runs grow in equal steps, which would skip
-        # partitions.
-        first = partition_of_key(producer_id.to_bytes(8, "little"), partition_count)
-        return (first + self._turn % min(partition_count, SPREAD_COUNT_MAX)) % partition_count
+            self._left_count = min(open_count - OPEN_COUNT, RUN_COUNT_MAX - 1)
+        if producer_id != self._producer_id or partition_count != self._partition_count:
+            self._producer_id = producer_id
+            self._partition_count = partition_count
+            # The id is hashed: the ids of a script's runs grow in equal steps, which would skip
+            # partitions.
+            self._first = partition_of_key(producer_id.to_bytes(8, "little"), partition_count)
+        turn = self._turn % SPREAD_COUNT_MAX if partition_count > SPREAD_COUNT_MAX else self._turn
+        return (self._first + turn) % partition_count
 
 
 class KnownPartitions:

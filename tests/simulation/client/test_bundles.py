@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from distlog import partition_of
+from distlog.api.bundles import BUNDLE_SIZE_MAX
 from distlog.client.transport.streams import ProduceStream
 from tests.simulation.moves import moving
 from tests.simulation.shards.python_clients import any_client, records_in, released_client
@@ -27,6 +28,7 @@ class Wire:
         self.part_counts = []
         # By the node's address.
         self.bundle_counts = Counter()
+        self.largest_bundles = Counter()
         self.is_lost = lambda: False
 
 
@@ -41,6 +43,7 @@ def wire(monkeypatch):
         wire.part_counts.append(len(bundle.parts))
         if len(bundle.parts) > 1:
             wire.bundle_counts[stream.node.address] += 1
+            wire.largest_bundles |= {stream.node.address: sum(map(len, bundle.parts))}
         return await write(stream, bundle)
 
     async def lossy_read(stream):
@@ -125,6 +128,30 @@ def test_elections_between_versions(seed, wire):
         assert cluster[THREE[0]].address not in wire.bundle_counts
 
     simulated(story, seed=seed, released=THREE[:1], version="0.8.0")
+
+
+@run_by(simulated, THREE, released=THREE[:1], version="0.9.0")
+async def test_only_bursts_to_new_nodes_get_large_bundles(cluster, *, wire):
+    async def write_at(name, produce):
+        await client.transfer_leadership(name)
+        for _ in range(3):
+            for number in range(600):
+                await produce(bytes(200), key=b"%d" % number)
+            await producer.flush()
+        return wire.largest_bundles.pop(cluster[name].address)
+
+    async def produce_singly(value, key):
+        producer.produce_nowait(value, key=key)
+
+    await wait_for_leader(cluster)
+    older, newer, _ = THREE
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=PARTITION_COUNT)
+        async with client.producer("t") as producer:
+            assert await write_at(newer, produce_singly) < BUNDLE_SIZE_MAX
+            assert await write_at(newer, producer.produce) > BUNDLE_SIZE_MAX
+            assert await write_at(older, producer.produce) < BUNDLE_SIZE_MAX
+        assert len(await records_in(client)) == 3 * 3 * 600
 
 
 @pytest.mark.seeds(20, sample=2)

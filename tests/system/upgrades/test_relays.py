@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from distlog import SyncClient
 from tests.support.hidden_nodes import hide
 from tests.support.process_cluster import ProcessCluster
@@ -10,17 +12,20 @@ from tests.support.released import RELEASES, variables
 PARTITION_COUNT = 4
 
 
-def test_relay_leads_to_another_version(tmp_path):
+# 0.8.0 takes no bundles, and 0.9.0 only small ones.
+@pytest.mark.parametrize("version", ["0.8.0", "0.9.0"])
+def test_relay_leads_to_another_version(tmp_path, version):
     cluster = ProcessCluster(tmp_path, ["n1", "n2", "n3"])
-    cluster["n1"].variables = variables(RELEASES["0.8.0"].source)
+    cluster["n1"].variables = variables(RELEASES[version].source)
     hide(cluster)
     try:
         cluster.start()
         asyncio.run(cluster.all_ready())
-        assert "version=0.8.0" in cluster["n1"].says()
+        assert f"version={version}" in cluster["n1"].says()
         for entry in ("n1", "n2"):
             with SyncClient(cluster[entry].address) as log:
                 write_and_read_at_each_leader(log, f"through-{entry}")
+                write_bursts_at_each_leader(log, f"bursts-through-{entry}")
     finally:
         cluster.close()
 
@@ -39,3 +44,14 @@ def write_and_read_at_each_leader(log, topic):
             records = log.consume(topic, end="latest")
             found = [(record.partition, record.offset, record.value) for record in records]
             assert sorted(found) == sorted(written)
+
+
+def write_bursts_at_each_leader(log, topic):
+    log.create_topic(topic, partition_count=16)
+    with log.producer(topic) as producer:
+        for leader in ("n3", "n1", "n2"):
+            log.transfer_leadership(leader)
+            for number in range(4000):
+                producer.produce(bytes(200), key=b"%d" % number)
+            producer.flush()
+    assert sum(1 for _ in log.consume(topic, end="latest")) == 3 * 4000

@@ -114,6 +114,7 @@ def parent_keeps_its_objects(topic):
         log.close()
 
     in_child(use)
+    in_child(lambda: refuse(lambda: producer.produce(b"never")), fork_unnoticed)
     group = log.describe_group(topic)
     assert (len(group.members), group.partitions[0].offset or 0) == (1, 0)
     assert values_in(log, topic) == {b"a": 3}

@@ -39,5 +39,5 @@ def test_keys_hash_together_as_alone():
         mixed = [key[: random.randrange(size + 1)] for key in alike * 9]
         for keys in alike, mixed:
             for count in 7, 1 << 31:
-                expected = {key: partition_of_key(key, count) for key in keys}
+                expected = [partition_of_key(key, count) for key in keys]
                 assert partitions_of_keys(keys, count) == expected

@@ -5,8 +5,6 @@ Each block is sent in order and unchanged, and is acknowledged once.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterator
 from random import Random
 
 import pytest
@@ -15,6 +13,7 @@ from hypothesis import strategies as st
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.producing.futures import RecordFuture
+from distlog.client.producing.pages import Page
 from distlog.client.producing.window import (
     ALONE_SIZE_MIN,
     IN_FLIGHT_COUNT_MAX,
@@ -28,14 +27,6 @@ from distlog.client.producing.window import (
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 
 MIB = 1 << 20
-
-
-@pytest.fixture(scope="module")
-def loop() -> Iterator[asyncio.AbstractEventLoop]:
-    """Futures belong to a loop, also those that nobody awaits."""
-    loop = asyncio.new_event_loop()
-    yield loop
-    loop.close()
 
 
 def window_of(count: int = 0, **limits: int) -> Window:
@@ -187,10 +178,8 @@ def test_a_large_record_has_a_block_of_its_own() -> None:
 
 def test_batch_stays_one_block_and_in_order() -> None:
     window = window_of(1, record_count_max=2)
-    loop = asyncio.new_event_loop()
-    window.add_batch([b"b"] * 5, 0, RecordFuture(loop=loop))
+    window.add_batch([b"b"] * 5, 0, Page())
     window.add(b"c")
-    loop.close()
     assert [records_of(block)[0] for block in window.take_all()] == [b"0", b"b", b"c"]
 
 
@@ -216,20 +205,21 @@ def test_partial_block_is_cut_if_few_in_flight() -> None:
     assert not window.may_cut
 
 
-def test_waiters_get_offset_of_each_record(loop: asyncio.AbstractEventLoop) -> None:
+async def test_futures_get_offset_of_each_record() -> None:
     window = window_of(record_count_max=100)
-    futures = [RecordFuture(loop=loop) for _ in range(2)]
+    page = Page()
+    first, cancelled, whole = RecordFuture(), RecordFuture(), RecordFuture()
+    page.listeners |= {1: first, 2: cancelled, 3: whole}
     window.add(b"nobody waits")
-    window.add(b"1", 0, futures[0])
-    window.add(b"2", 0, futures[1])
-    futures[1].cancel()
+    window.add(b"1", 0, page, serial=1)
+    window.add(b"2", 0, page, serial=2)
+    cancelled.cancel()
     window.cut()
-    whole: asyncio.Future[range] = RecordFuture(loop=loop)
-    window.add_batch([b"3", b"4"], 0, whole)
+    window.add_batch([b"3", b"4"], 0, page, serial=3)
     take_all_that_fit(window)
     window.take_answered().settle(70)
     window.take_answered().settle(100)
-    assert (futures[0].result(), futures[1].cancelled()) == (71, True)
+    assert (first.result(), cancelled.cancelled()) == (71, True)
     assert whole.result() == range(100, 102)
 
 

@@ -2,23 +2,27 @@
 
 import asyncio
 import contextvars
+import gc
 import sys
 import threading
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed, wait
+import tracemalloc
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, as_completed, wait
+from contextlib import suppress
+from functools import partial
+from itertools import count, islice
+from weakref import ref
 
 import pytest
 
 from distlog import SyncClient
-from distlog.client.producing import futures
+from distlog.client.producing.pages import Page, offset_states, settle
+from distlog.client.producing.sync_future import SyncRecordFuture
 from distlog.errors import TopicNotFound
+from tests.support.interruptions import Signal
 
-pytestmark = pytest.mark.usefixtures("each_future")
 
-
-@pytest.fixture(params=["light", "standard"])
-def each_future(request, monkeypatch):
-    if request.param == "standard":
-        monkeypatch.setattr(futures, "LIGHT_VERSION_MAX", (3, 0))
+@pytest.fixture(autouse=True)
+def frequent_switches():
     # A thread that a future wakes then runs before the event loop goes on.
     interval_s = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
@@ -32,21 +36,79 @@ def log(distlog):
         yield client
 
 
+def write(page, serial):
+    """Do what the event loop does: the record's offset is its serial."""
+    if page.claim(serial):
+        settle([page], [serial], offset_states(serial, 0, of_several=False))
+
+
 def test_future_has_all_standard_fields():
-    future = futures.sync_future_maker()()
-    assert not future.done()
+    page = Page()
+    future = SyncRecordFuture(page, 7)
     assert all(hasattr(future, name) for name in vars(Future()))
+    assert not hasattr(future, "other")
+    assert "pending" in repr(future)
+    write(page, 7)
+    assert "finished returned int" in repr(future)
+
+
+def test_only_an_unclaimed_record_can_be_cancelled():
+    page = Page()
+    waiting, claimed = (SyncRecordFuture(page, serial) for serial in (1, 2))
+    called = []
+    waiting.add_done_callback(called.append)
+    assert page.claim(2)
+    assert (waiting.running(), claimed.running()) == (False, True)
+    assert (waiting.cancel(), waiting.cancel(), claimed.cancel()) == (True, True, False)
+    assert (called, page.claim(1)) == ([waiting], False)
+    assert wait([waiting, claimed], timeout=0) == ({waiting}, {claimed})
+    for way in waiting.result, waiting.exception:
+        with pytest.raises(CancelledError):
+            way()
+
+
+def test_expired_wait_leaves_nothing_behind():
+    page = Page()
+    with pytest.raises(TimeoutError):
+        SyncRecordFuture(page, 1).result(0)
+    assert not any(page.wakers.values())
+
+
+def test_callback_of_a_finished_future_runs_at_once(caplog):
+    page = Page()
+    write(page, 1)
+    future = SyncRecordFuture(page, 1)
+    called = []
+    for callback in called.append, lambda _: 1 / 0, called.append:
+        future.add_done_callback(callback)
+    assert called == [future, future]
+    assert [line.name for line in caplog.records] == ["concurrent.futures"]
+
+
+@pytest.mark.parametrize("use", ["done", "result", "add_done_callback"])
+def test_interrupted_use_holds_up_nobody(use):
+    arguments = {"done": (), "result": (0,), "add_done_callback": (id,)}[use]
+    with ThreadPoolExecutor(1) as other_thread:
+        for number in count():
+            signal = Signal(number)
+            page = Page()
+            future = SyncRecordFuture(page, 1)
+            with suppress(TimeoutError):
+                signal.call(getattr(future, use), *arguments)
+            other_thread.submit(write, page, 1).result(20)
+            assert other_thread.submit(partial(wait, [future], 0)).result(20).done, number
+            if signal.left_count >= 0:
+                break
 
 
 def test_first_use_races_with_the_result():
     def settle_all():
-        for number, future in enumerate(made):
+        for number in range(len(made)):
             barrier.wait()
-            if future.claim():
-                future.settle(number)
+            write(page, number)
 
-    make = futures.sync_future_maker()
-    made = [make() for _ in range(300)]
+    page = Page()
+    made = [SyncRecordFuture(page, serial) for serial in range(300)]
     called = []
     barrier = threading.Barrier(2, timeout=20)
     with ThreadPoolExecutor(1) as pool:
@@ -79,12 +141,23 @@ def test_all_ways_to_wait(log, distlog):
     assert [each.result() for each in waits] == [0] * 5
 
 
+def test_callback_may_wait_for_a_later_record(log, distlog):
+    def write_another(_):
+        waits.append(wait([producer.produce(b"b")], timeout=20))
+
+    waits = []
+    with log.producer(distlog.topic, linger_s=0.01) as producer:
+        producer.produce(b"a").add_done_callback(write_another)
+        producer.flush()
+    assert [len(each.done) for each in waits] == [1]
+
+
 def test_counters_are_current_after_result(log, distlog):
     with log.producer(distlog.topic, linger_s=600, batch_record_count=500) as producer:
-        for count in range(500, 3000, 500):
+        for end in range(500, 3000, 500):
             first, *_ = (producer.produce(b"a") for _ in range(500))
             first.result()
-            assert (producer.last_offset, producer.acknowledged_count) == (count - 1, count)
+            assert (producer.last_offset, producer.acknowledged_count) == (end - 1, end)
 
 
 def test_stop_is_complete_after_result(log):
@@ -105,3 +178,25 @@ def test_callbacks_keep_order_and_context(log, distlog, monkeypatch):
             number.set(index)
             producer.produce(b"a").add_done_callback(lambda _: seen.append(number.get()))
     assert seen == list(range(10))
+
+
+def test_client_keeps_no_unused_future(log, distlog):
+    with log.producer(distlog.topic, linger_s=600) as producer:
+        future = ref(producer.produce(b"a"))
+        assert future() is None
+
+
+def test_kept_future_holds_little_memory(log, distlog):
+    sys.setswitchinterval(0.005)
+    tracemalloc.start()
+    try:
+        with log.producer(distlog.topic) as producer:
+            futures = (producer.produce(bytes(100), key=b"%d" % key) for key in range(10_000))
+            kept = list(islice(futures, 0, None, 500))
+        gc.collect()
+        size, _ = tracemalloc.get_traced_memory()
+        kept_count = len(kept)
+        kept.clear()
+        assert size - tracemalloc.get_traced_memory()[0] < kept_count * 8000
+    finally:
+        tracemalloc.stop()

@@ -1,0 +1,160 @@
+"""What has become of a producer's records.  This is the only way in which a future ends.
+
+A *page* has the states of some records, by their serials:
+
+    (absent) --claim--> RUNNING --settle--> an offset, or the range of a batch
+        |                  '------fail----> a Failure
+        '----cancel---> CANCELLED
+
+A future only reads its page.  So the client keeps no future that nobody waits for, and the garbage
+collector has nothing to visit for each record.
+
+No method takes a lock: a signal handler may wait for the event loop while it interrupts any of
+them.  Each race is decided by one step on a dict or a list.  A state is always stored before the
+page looks for its listeners, and a listener always looks at the state after it has registered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum
+from functools import cache
+from itertools import count, repeat
+from typing import Any, NamedTuple, Protocol
+
+from distlog.client.producing.losses import Receipts
+from distlog.client.values import offset_in
+from distlog.errors import DistlogError
+
+# The most records of a page.  A future that the program keeps holds about 100 bytes for each.
+PAGE_COUNT_MAX = 64
+# A page stores an offset as one plain int, because the garbage collector visits each `Offset`.  So
+# many of its lowest bits name the offset's type.
+TYPE_BIT_COUNT = 16
+TYPE_MASK = (1 << TYPE_BIT_COUNT) - 1
+
+
+class Phase(Enum):
+    RUNNING = "running"
+    CANCELLED = "cancelled"
+
+
+RUNNING = Phase.RUNNING
+CANCELLED = Phase.CANCELLED
+
+
+class Failure(NamedTuple):
+    error: DistlogError
+    # Who has received the error.
+    receipts: Receipts
+
+
+State = Phase | int | range | Failure
+
+
+class Listener(Protocol):
+    def notify(self, state: Any) -> None:
+        """Take the final state of the record."""
+
+
+class Page:
+    """The states of up to PAGE_COUNT_MAX records, and those who wait for them."""
+
+    __slots__ = ("__weakref__", "left_count", "listeners", "states", "wakers")
+
+    def __init__(self) -> None:
+        # Threads may lose an update, which only adds a record.
+        self.left_count = PAGE_COUNT_MAX
+        self.states: dict[int, State] = {}
+        # At most one for each record: an asyncio future, or a future with a callback.
+        self.listeners: dict[int, Listener] = {}
+        # Everybody else who waits, in order.  These cost more objects.
+        self.wakers: dict[int, list[Callable[[], object]]] = {}
+
+    def is_done(self, serial: int) -> bool:
+        return self.states.get(serial, RUNNING) is not RUNNING
+
+    def claim(self, serial: int) -> bool:
+        """Keep the program from cancelling a record; return False if it has done so."""
+        return self.states.setdefault(serial, RUNNING) is RUNNING
+
+    def cancel(self, serial: int) -> bool:
+        """Withdraw a record, and return True unless the producer has claimed it."""
+        is_cancelled = self.states.setdefault(serial, CANCELLED) is CANCELLED
+        if is_cancelled:
+            self.notify(serial, CANCELLED)
+        return is_cancelled
+
+    def add_waker(self, serial: int, wake: Callable[[], object]) -> bool:
+        """Have a function called at a record's end.  Return False if that has already come."""
+        if self.is_done(serial):
+            return False
+        self.wakers.setdefault(serial, []).append(wake)
+        return not (self.is_done(serial) and self.remove_waker(serial, wake))
+
+    def remove_waker(self, serial: int, wake: Callable[[], object]) -> bool:
+        """Return False if `notify` has taken the function."""
+        try:
+            self.wakers[serial].remove(wake)
+        except ValueError:
+            return False
+        return True
+
+    def notify(self, serial: int, state: State) -> None:
+        listener = self.listeners.pop(serial, None)
+        if listener is not None:
+            listener.notify(state)
+        wakers = self.wakers.get(serial)
+        while wakers:
+            try:
+                wake = wakers.pop(0)
+            except IndexError:
+                # Another thread has just removed it.
+                return
+            wake()
+
+
+def offset_states(base_offset: int, partition: int, *, of_several: bool) -> Iterable[int]:
+    """Return the states of consecutive offsets, without an end."""
+    kind = partition << 1 | int(of_several)
+    assert kind <= TYPE_MASK, "a cluster has at most 10,000 partitions"
+    return count(base_offset << TYPE_BIT_COUNT | kind, 1 << TYPE_BIT_COUNT)
+
+
+def offset_of(state: int) -> int:
+    return _offset_type(state & TYPE_MASK)(state >> TYPE_BIT_COUNT)
+
+
+@cache
+def _offset_type(kind: int) -> type[int]:
+    return offset_in(kind >> 1, of_several=bool(kind & 1))
+
+
+def settle(pages: Sequence[Page | None], serials: Sequence[int], states: Iterable[State]) -> None:
+    """Store the final states of records, in order.  A record without a future has no page."""
+    if not any(pages):
+        return
+    for page, serial, state in zip(pages, serials, states, strict=False):
+        if page is None:
+            continue
+        page.states[serial] = state
+        if page.listeners or page.wakers:
+            page.notify(serial, state)
+
+
+def fail(pages: Sequence[Page | None], serials: Sequence[int], failure: Failure) -> None:
+    """Fail claimed records, in the event loop."""
+    later_pages = []
+    later_serials = []
+    for page, serial in zip(pages, serials, strict=True):
+        if page is None:
+            continue
+        if isinstance(page.listeners.get(serial), asyncio.Future):
+            page.notify(serial, failure)
+        else:
+            later_pages.append(page)
+            later_serials.append(serial)
+    if later_pages:
+        # A waiting thread wakes at once, so the producer must first finish noting the failure.
+        asyncio.get_running_loop().call_soon(settle, later_pages, later_serials, repeat(failure))

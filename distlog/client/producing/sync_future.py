@@ -1,0 +1,205 @@
+"""The future of a `SyncProducer`'s record: a `concurrent.futures.Future` that reads its page."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import CancelledError, Future
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, TypeVar
+from weakref import ref
+
+from distlog.client.callback_thread import call_aside, call_back
+from distlog.client.producing.callers import current_caller
+from distlog.client.producing.pages import CANCELLED, RUNNING, Failure, Page, State, offset_of
+
+Result = TypeVar("Result")
+
+
+class SyncRecordFuture(Future[Result]):
+    """Overrides each method that a program calls, so that none takes a lock.
+
+    It gets the fields of the standard class only when somebody asks for one of them.
+    """
+
+    __slots__ = ("_callback", "_context", "_lacks_callback", "_page", "_serial")
+
+    _callback: Callable[[Any], object]
+    _context: Context | None
+    # A finished future runs a new callback at once, in the author's thread.  That is no receipt.
+    _is_adding_callback = False
+    # Whether the standard fields show the final state.
+    _is_published = False
+
+    def __init__(self, page: Page, serial: int) -> None:
+        self._page = page
+        self._serial = serial
+        # Only one thread can delete this attribute.  That thread may use the two other slots.
+        self._lacks_callback = True
+
+    def cancel(self) -> bool:
+        return self._page.cancel(self._serial)
+
+    def cancelled(self) -> bool:
+        return self._page.states.get(self._serial) is CANCELLED
+
+    def running(self) -> bool:
+        return self._page.states.get(self._serial) is RUNNING
+
+    def done(self) -> bool:
+        return self._page.is_done(self._serial)
+
+    def result(self, timeout: float | None = None) -> Result:
+        state: Any = self._page.states.get(self._serial)
+        if type(state) is not int:
+            state = self._await_state(timeout)
+        if type(state) is Failure:
+            try:
+                raise state.error
+            finally:
+                # Otherwise the future and the traceback of its error form a cycle.
+                del self, state
+        result: Result = offset_of(state) if type(state) is int else state  # type: ignore[assignment]
+        return result
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        state = self._await_state(timeout)
+        return state.error if type(state) is Failure else None
+
+    def _await_state(self, timeout_s: float | None) -> State:
+        """Return the final state.  A failure then counts as received by the caller."""
+        page = self._page
+        if not page.is_done(self._serial):
+            self._wait(timeout_s)
+        state = page.states.get(self._serial, RUNNING)
+        if state is RUNNING:
+            raise TimeoutError
+        if state is CANCELLED:
+            raise CancelledError
+        if type(state) is Failure and not self._is_adding_callback:
+            state.receipts.note(current_caller())
+        return state
+
+    def _wait(self, timeout_s: float | None) -> None:
+        ended = threading.Lock()
+        ended.acquire()
+        if self._page.add_waker(self._serial, ended.release):
+            try:
+                ended.acquire(timeout=-1 if timeout_s is None else max(0, timeout_s))
+            finally:
+                self._page.remove_waker(self._serial, ended.release)
+
+    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        page = self._page
+        serial = self._serial
+        # The garbage collector would have to visit even an empty context.
+        context = copy_context() or None
+        try:
+            del self._lacks_callback
+        except AttributeError:
+            if page.add_waker(serial, partial(call_back, context, fn, self)):
+                return
+        else:
+            self._callback = fn
+            self._context = context
+            page.listeners[serial] = self
+            is_running = page.states.get(serial, RUNNING) is RUNNING
+            if is_running or page.listeners.pop(serial, None) is None:
+                return
+        self._is_adding_callback = True
+        try:
+            call_back(context, fn, self)
+        finally:
+            self._is_adding_callback = False
+
+    def notify(self, _state: State) -> None:
+        call_back(self._context, self._callback, self)
+
+    # --- The fields of the standard class ---
+
+    def _adopt_fields(self) -> None:
+        # `wait` has locks of its own, which a thread may hold while its signal handler flushes.
+        self._page.add_waker(self._serial, partial(call_aside, self._publish))
+        fields = vars(self)
+        for field, value in vars(Future()).items():
+            is_lock = isinstance(value, threading.Condition)
+            fields.setdefault(field, self._fields_lock() if is_lock else value)
+        self._publish()
+
+    def _fields_lock(self) -> _FieldsLock:
+        fields = vars(self)
+        lock: _FieldsLock = fields.get("_lock") or fields.setdefault("_lock", _FieldsLock(self))
+        return lock
+
+    def _publish(self) -> None:
+        """Copy a final state to the standard fields, unless another thread holds their lock."""
+        if self._is_published or not self.done():
+            return
+        lock = self._fields_lock().inner
+        if not lock.acquire(blocking=False):
+            return
+        try:
+            if not self._is_published:
+                self._is_published = True
+                self._set_fields(self._page.states[self._serial])
+        finally:
+            lock.release()
+
+    def _set_fields(self, state: Any) -> None:
+        if state is CANCELLED:
+            super().cancel()
+            super().set_running_or_notify_cancel()
+        elif type(state) is Failure:
+            super().set_exception(state.error)
+        else:
+            super().set_result(self.result())
+
+
+class _StandardField:
+    """Gives a future the standard fields when one is first read.  They then hide this object."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, future: SyncRecordFuture[Any] | None, _owner: type) -> Any:
+        if future is None:
+            return self
+        future._adopt_fields()
+        return vars(future)[self._name]
+
+
+# `wait`, `as_completed` and `repr` read the private fields of a future, whatever their names are.
+# A `__getattr__` would slow down every other attribute.
+for _name in vars(Future()):
+    setattr(SyncRecordFuture, _name, _StandardField(_name))
+
+
+class _FieldsLock:
+    """Stands for the condition of a standard future.
+
+    Nobody waits for this lock in order to publish a state, because Ctrl-C in `wait` leaves it held.
+    Instead, each holder publishes.  So `wait` also never sees an older state than `done` does.
+    """
+
+    def __init__(self, future: SyncRecordFuture[Any]) -> None:
+        self._future = ref(future)
+        self.inner = threading.RLock()
+
+    def acquire(self) -> None:
+        self._publish()
+        self.inner.acquire()
+
+    def release(self, *_exception: object) -> None:
+        self.inner.release()
+        self._publish()
+
+    def _publish(self) -> None:
+        if (future := self._future()) is not None:
+            future._publish()
+
+    __enter__ = acquire
+    __exit__ = release
+
+    def notify_all(self) -> None:
+        """Do nothing: threads wait at the page."""

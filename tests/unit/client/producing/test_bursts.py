@@ -1,0 +1,131 @@
+"""A burst leaves a window exactly as its single records would, and the intake ends cleanly."""
+
+import asyncio
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from distlog.client.producing.pages import Page
+from distlog.client.producing.producer import Producer
+from distlog.client.producing.window import ALONE_SIZE_MIN, BatchLimits, Window
+from distlog.errors import ProducerStopped, TopicNotFound
+from distlog.records.delays import DELIVER_AT
+
+RECORD = {"value": b"", "key": None, "headers": (), "partition": None, "timestamp_ms": None}
+UNUSUAL = [
+    {"key": None},
+    {"key": None, "headers": [("h", b"")]},
+    {"key": b"k", "value": None},
+    {"timestamp_ms": 5},
+    {"headers": [(DELIVER_AT, b"5")]},
+    {"headers": [("null", None)]},
+    {"partition": 0},
+    {"value": bytes(ALONE_SIZE_MIN)},
+]
+
+
+def producer_with(limits, partition_count):
+    """Return a producer that sends nothing, as long as its caller does not yield."""
+    routing = SimpleNamespace(shard=0, of_shard=lambda _: routing)
+    shards = [0] * partition_count
+    return Producer(routing, "t", 1, 0, delivery_timeout_s=1, limits=limits, shards=shards)
+
+
+def random_records(random):
+    has_keys = random.random() < 0.7
+    unusual = random.sample(UNUSUAL, random.randint(1, 3))
+    chance = random.choice((0, 0.002, 0.1))
+    records = []
+    for _ in range(random.choice((3, 100, 1500))):
+        record = RECORD | {"value": random.randbytes(random.choice((0, 9, 70)))}
+        if has_keys:
+            record["key"] = random.randbytes(random.choice((1, 8, 8, 13)))
+        if random.random() < chance:
+            record |= random.choice(unusual)
+        records.append(record)
+    return records
+
+
+def state_of(producer):
+    """Return all that a window knows, with its blocks in the order of their cuts."""
+    (window,) = producer.pipeline.windows
+    blocks = [*(each.contents for each in window._blocks), *window._open.values()]
+    plain = {name: value for name, value in vars(window).items() if isinstance(value, int | set)}
+    return (
+        plain,
+        producer.oldest_serial,
+        list(window._open),
+        [each.request for each in window._blocks],
+        [(each.number, each.size, each.records, each.serials, each.converted) for each in blocks],
+    )
+
+
+@pytest.mark.seeds(200, sample=30)
+async def test_burst_makes_the_same_blocks(seed, monkeypatch):
+    random = Random(seed)
+    limits = BatchLimits(random.choice((200, 3000, 1 << 20)), random.choice((5, 80, 10_000)))
+    partition_count = random.choice((1, 3, 16, 40))
+    singly, together = (producer_with(limits, partition_count) for _ in range(2))
+    monkeypatch.setattr(Window, "room", 1 << 30)
+    monkeypatch.setattr(Window, "is_full", False)
+    for _ in range(3):
+        for record in random_records(random):
+            singly.produce_nowait(**record)
+            together.give(**record, page=Page())
+        while together.intake.items:
+            together.intake.take_ready()
+        assert state_of(together) == state_of(singly)
+        if random.random() < 0.5:
+            for producer in singly, together:
+                producer.pipeline.windows[0].cut()
+    await stop(singly, together)
+
+
+@pytest.mark.parametrize("record_count_max", [10, 10_000])
+async def test_burst_ends_with_the_record_that_fills_the_window(record_count_max):
+    producer = producer_with(BatchLimits(1 << 20, record_count_max, 50_000), 3)
+    (window,) = producer.pipeline.windows
+    for number in range(1000):
+        producer.give(**RECORD | {"key": b"%d" % number}, page=Page())
+    for _ in range(1000):
+        producer.intake.take_ready()
+    assert 50_000 <= window.cost < 50_150
+    await stop(producer)
+
+
+async def test_busy_producer_queues_records_that_cannot_be_cancelled():
+    producer = producer_with(BatchLimits(), 3)
+    (window,) = producer.pipeline.windows
+    producer._yield_at = float("inf")
+    futures = [await producer.produce(b"v", key=b"%d" % number) for number in range(200)]
+    assert producer.intake.items
+    futures[-1].cancel()
+    # This call must not count against the smaller limit of the intake.
+    producer.produce_nowait(b"v")
+    assert (len(window), producer.intake.items) == (201, [])
+    await stop(producer)
+
+
+@pytest.mark.parametrize("end", ["close", "failure"])
+async def test_record_that_meets_the_end_is_turned_down(end):
+    def end_then_number():
+        # The event loop acts after another thread has checked the producer, and before it appends.
+        if end == "close":
+            producer._cancel_task()
+        else:
+            producer.pipeline.stop(TopicNotFound("t"))
+        return 1
+
+    producer = producer_with(BatchLimits(), 1)
+    producer.intake._next_serial = end_then_number
+    with pytest.raises(ProducerStopped):
+        producer.give(**RECORD, page=Page())
+    await stop(producer)
+    assert not producer._backlog.losses
+
+
+async def stop(*producers):
+    for producer in producers:
+        producer._cancel_task()
+    await asyncio.gather(*(producer.abort() for producer in producers))
