@@ -3,7 +3,8 @@
 The programs handle one record at a time: JSON of 60 to 340 B, usually with a key and a header.
 The clients take turns.  `--full` has ten times the records, and none should then cost more.
 
-write      Loops of `produce` by the shape of the records, and callers that await each record.
+write      Loops of `produce` by the shape of the records, and callers that await each record.  The
+           loops also report their wall time, and the CPU time of the client and of the node.
 read       Loops over full batches, and over records that were written singly.
 transform  Loops that read in a group, and write a result for each record.
 rates      Records per second on three nodes.  The other sections measure CPU time on one node.
@@ -14,9 +15,11 @@ from __future__ import annotations
 import asyncio
 import json
 import uuid
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from random import Random
 from typing import Any
 
@@ -38,8 +41,8 @@ from distlog import SyncClient
 PEERS = {SyncLoops: ConfluentLoops, AsyncLoops: AiokafkaLoops}
 CALLER_COUNT = 64
 LOOP_TIMEOUT_S = 1800.0
-CPU_TIME = "µs"
-RATE = "records/s"
+# With fewer records, the fixed costs of confluent-kafka hide a gap.
+WRITE_COUNT = 100_000
 
 
 def in_batches(meter: Meter, topic: str, events: Sequence[Event]) -> None:
@@ -52,6 +55,24 @@ def singly(meter: Meter, topic: str, events: Sequence[Event]) -> None:
 
 def singly_by_confluent(meter: Meter, topic: str, events: Sequence[Event]) -> None:
     ConfluentLoops(meter).write(topic, events, is_singly=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Quantity:
+    """What a figure shows of a loop."""
+
+    # Follows the label of the load.
+    suffix: str
+    unit: str
+    # Returns the value, given the meter and the number of records.
+    value: Callable[[Meter, int], float]
+
+
+CPU_TIME = Quantity("", "µs", lambda meter, count: 1e6 * (meter.client_s + meter.nodes_s) / count)
+WALL_TIME = Quantity(", wall time", "µs", lambda meter, count: 1e6 * meter.elapsed_s / count)
+CLIENT_TIME = Quantity(", only the client", "µs", lambda meter, count: 1e6 * meter.client_s / count)
+NODE_TIME = Quantity(", only the node", "µs", lambda meter, count: 1e6 * meter.nodes_s / count)
+RATE = Quantity("", "records/s", lambda meter, count: count / meter.elapsed_s)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,12 +94,29 @@ class Load:
     # The targets: the most CPU time, as a multiple of the peer's.
     sync_max: float | None = None
     async_max: float | None = None
+    # The same for the wall time of `SyncClient`.
+    sync_wall_max: float | None = None
+
+    def target(self, client: type, quantity: Quantity) -> float | None:
+        if quantity is CPU_TIME:
+            return self.sync_max if client is SyncLoops else self.async_max
+        return self.sync_wall_max if quantity is WALL_TIME and client is SyncLoops else None
 
 
 WRITES = (
-    Load("write, 16 partitions", "write", 10_000, 16, sync_max=2.2),
-    Load("write, half with keys", "write", 2000, key_share=0.5, header_share=0, async_max=0.6),
-    Load("write, 1 % of 70 kB, 16 partitions", "write", 10_000, 16, large_share=0.01),
+    Load("write, 16 partitions", "write", WRITE_COUNT, 16, sync_max=1.3, sync_wall_max=1.7),
+    Load(
+        "write with callbacks, 16 partitions",
+        "write_with_callbacks",
+        WRITE_COUNT,
+        16,
+        sync_max=2.2,
+        sync_wall_max=2.7,
+    ),
+    Load(
+        "write, half with keys", "write", WRITE_COUNT, key_share=0.5, header_share=0, async_max=0.6
+    ),
+    Load("write, 1 % of 70 kB, 16 partitions", "write", WRITE_COUNT, 16, large_share=0.01),
     Load(f"{CALLER_COUNT} callers, 16 partitions", "call", 2000, 16, async_max=2.5),
 )
 READS = (
@@ -100,7 +138,8 @@ TRANSFORMS = (
     ),
 )
 RATES = (
-    Load("write with a producer", "write", 100_000, 16, header_share=0),
+    Load("write with a producer", "write", WRITE_COUNT, 16, header_share=0),
+    Load("the same with callbacks", "write_with_callbacks", WRITE_COUNT, 16, header_share=0),
     Load("read with a consumer", "read", 200_000, 16, header_share=0),
     Load("read records that were written singly", "read", 20_000, 16, header_share=0, fill=singly),
 )
@@ -111,33 +150,42 @@ def costs(loads: Sequence[Load], bench: Bench) -> list[Figure]:
         cluster.start(NAMES[0])
         cluster.settle()
         meter = Meter(cluster)
-        return [figure for load in loads for figure in compare(bench, meter, load, CPU_TIME)]
+        figures = []
+        for load in loads:
+            parts = [WALL_TIME, CLIENT_TIME, NODE_TIME] if load.loop.startswith("write") else []
+            figures += compare(bench, meter, load, [CPU_TIME, *parts])
+        return figures
 
 
 def rates(bench: Bench) -> list[Figure]:
     meter = Meter(bench.cluster)
-    return [figure for load in RATES for figure in compare(bench, meter, load, RATE)]
+    return [figure for load in RATES for figure in compare(bench, meter, load, [RATE])]
 
 
-def compare(bench: Bench, meter: Meter, load: Load, unit: str) -> list[Figure]:
-    """Return a figure for each of distlog's clients, with its peer as the baseline."""
+def compare(bench: Bench, meter: Meter, load: Load, quantities: Sequence[Quantity]) -> list[Figure]:
+    """Return the figures of each of distlog's clients, with its peer as the baseline."""
     count = bench.size(20, load.count, 10 * load.count)
     pairs = [pair for pair in PEERS.items() if hasattr(pair[0], load.loop)]
-    runs: dict[type, list[float]] = {client: [] for pair in pairs for client in pair}
+    runs: dict[tuple[type, Quantity], list[float]] = defaultdict(list)
     start = prepare(meter, load, count)
     # The first turn does not count: it imports libraries, and fills caches.
     for turn in range(1 + bench.runs):
-        for client, found in runs.items():
+        for client in chain.from_iterable(pairs):
             finish(start(client(meter)))
-            value = count / meter.elapsed_s if unit == RATE else 1e6 * meter.cpu_s / count
-            if turn:
-                found.append(value)
-    figures = []
-    for ours, peer in pairs:
-        name = f"{load.label}: {ours.name}"
-        at_most = load.sync_max if ours is SyncLoops else load.async_max
-        figures.append(Figure(name, unit, runs[ours], runs[peer], peer.name, at_most=at_most))
-    return figures
+            for quantity in quantities if turn else ():
+                runs[client, quantity].append(quantity.value(meter, count))
+    return [
+        Figure(
+            f"{load.label}{quantity.suffix}: {ours.name}",
+            quantity.unit,
+            runs[ours, quantity],
+            runs[peer, quantity],
+            peer.name,
+            at_most=load.target(ours, quantity),
+        )
+        for ours, peer in pairs
+        for quantity in quantities
+    ]
 
 
 def prepare(meter: Meter, load: Load, count: int) -> Callable[[Any], object]:
@@ -150,6 +198,8 @@ def prepare(meter: Meter, load: Load, count: int) -> Callable[[Any], object]:
         match load.loop:
             case "write":
                 return loops.write(target, events)
+            case "write_with_callbacks":
+                return loops.write_with_callbacks(target, events)
             case "call":
                 return loops.call(target, events, CALLER_COUNT)
             case "read":
@@ -195,10 +245,10 @@ def finish(result: object) -> None:
 def write(figures: Sequence[Figure], method: str) -> None:
     by_name = {figure.name: figure for figure in figures}
 
-    def row(load: Load) -> list[str]:
-        cells = [load.label]
+    def row(label: str) -> list[str]:
+        cells = [label]
         for ours in PEERS:
-            if figure := by_name.get(f"{load.label}: {ours.name}"):
+            if figure := by_name.get(f"{label}: {ours.name}"):
                 cells.append(with_range(figure.runs, figure.unit))
                 cells.append(with_range(figure.baseline_runs, figure.unit))
             else:
@@ -206,9 +256,11 @@ def write(figures: Sequence[Figure], method: str) -> None:
         return cells
 
     headings = ["", *(client.name for pair in PEERS.items() for client in pair)]
-    write_table("client.ordinary", method, headings, [row(load) for load in RATES])
-    rows = [row(load) for load in (*WRITES, *READS, *TRANSFORMS)]
-    write_table("client.ordinary.costs", method, headings, rows)
+    write_table("client.ordinary", method, headings, [row(load.label) for load in RATES])
+    labels = [load.label for load in (*WRITES, *READS, *TRANSFORMS)]
+    # The page shows the parts only for the first load.
+    labels[1:1] = [labels[0] + each.suffix for each in (CLIENT_TIME, NODE_TIME, WALL_TIME)]
+    write_table("client.ordinary.costs", method, headings, list(map(row, labels)))
 
 
 SECTIONS = {

@@ -11,6 +11,7 @@ import asyncio
 import gc
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import closing, contextmanager
 from itertools import islice
 from typing import Any, NamedTuple
@@ -35,21 +36,24 @@ class Meter:
         self.cluster = cluster
         self.grpc = ",".join(cluster.address(name) for name in cluster.pids)
         self.kafka = ",".join(cluster.address(name, "kafka") for name in cluster.pids)
-        # The CPU time of this process and of all nodes.
-        self.cpu_s = 0.0
+        # The CPU time of this process, and of all nodes.
+        self.client_s = 0.0
+        self.nodes_s = 0.0
         self.elapsed_s = 0.0
 
     @contextmanager
     def timed(self) -> Iterator[None]:
         gc.collect()
-        used_s = self._used_s()
+        nodes_s = self._nodes_used_s()
+        client_s = time.process_time()
         began_at = time.perf_counter()
         yield
         self.elapsed_s = time.perf_counter() - began_at
-        self.cpu_s = self._used_s() - used_s
+        self.client_s = time.process_time() - client_s
+        self.nodes_s = self._nodes_used_s() - nodes_s
 
-    def _used_s(self) -> float:
-        return time.process_time() + sum(self.cluster.processor_s().values())
+    def _nodes_used_s(self) -> float:
+        return sum(self.cluster.processor_s().values())
 
 
 class SyncLoops:
@@ -63,6 +67,17 @@ class SyncLoops:
             for value, key, headers in events:
                 producer.produce(value, key=key, headers=headers)
             producer.flush()
+
+    def write_with_callbacks(self, topic: str, events: Sequence[Event]) -> None:
+        def note(future: Future[int]) -> None:
+            offsets.append(future.result())
+
+        offsets: list[int] = []
+        with self._client() as log, log.producer(topic) as producer, self._meter.timed():
+            for value, key, headers in events:
+                producer.produce(value, key=key, headers=headers).add_done_callback(note)
+            producer.flush()
+        assert len(offsets) == len(events)
 
     def read(self, topic: str, count: int, group: str | None) -> None:
         with self._client() as log, self._meter.timed():
@@ -105,6 +120,19 @@ class ConfluentLoops:
                 else:
                     producer.poll(0)
             assert producer.flush(TIMEOUT_S) == 0
+
+    def write_with_callbacks(self, topic: str, events: Sequence[Event]) -> None:
+        def note(_error: object, message: Any) -> None:
+            offsets.append(message.offset())
+
+        offsets: list[int] = []
+        producer = self._producer(topic)
+        with self._meter.timed():
+            for value, key, headers in events:
+                producer.produce(topic, value, key, headers=headers or None, on_delivery=note)
+                producer.poll(0)
+            assert producer.flush(TIMEOUT_S) == 0
+        assert len(offsets) == len(events)
 
     def read(self, topic: str, count: int, _group: str | None) -> None:
         with self._timed_consumer(topic) as consumer:
