@@ -34,4 +34,6 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: soak
-          path: build/soak
+          path: |
+            build/soak
+            build/linearizable
