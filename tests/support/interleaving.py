@@ -1,6 +1,6 @@
 """Runs real threads one at a time, and lets a seed switch between them at any line.
 
-    with Interleaving(random, traced_files) as threads:
+    with Interleaving(random, traced_files, 10) as threads:
         threads.run(main)       # `main` starts further threads, and may ask for `threads.new_loop`
 
 Locks that these threads create wait in virtual time, which passes only while no thread can run.
@@ -48,14 +48,18 @@ class Actor:
 
 
 class Interleaving(ExitStack):
-    def __init__(self, random, traced_files, line_count_mean=10):
-        """Switch after about `line_count_mean` lines of files that begin with `traced_files`."""
+    def __init__(self, random, traced_files, line_count_mean, cached_functions=()):
+        """Switch after about `line_count_mean` lines of files that begin with `traced_files`.
+
+        The lines of cached functions do not count, or a run would depend on the runs before it.
+        """
         super().__init__()
         self.now = 0.0
         # Called wherever threads could switch, while all of them stand still.
         self.on_step = lambda: None
         self._random = random
         self._traced_files = traced_files
+        self._cached_functions = cached_functions
         self._line_count_mean = line_count_mean
         self._lines_left = 0
         self._switch_count = 0
@@ -104,7 +108,9 @@ class Interleaving(ExitStack):
         return is_ready()
 
     def _on_call(self, frame, _event, _argument):
-        is_traced = frame.f_code.co_filename.startswith(self._traced_files)
+        code = frame.f_code
+        is_traced = code.co_filename.startswith(self._traced_files)
+        is_traced = is_traced and code.co_name not in self._cached_functions
         return self._on_line if is_traced and not self.is_switching else None
 
     def _on_line(self, _frame, event, _argument):

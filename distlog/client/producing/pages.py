@@ -6,8 +6,9 @@ A *page* has the states of some records, by their serials:
         |                  '------fail----> a Failure
         '----cancel---> CANCELLED
 
-A future only reads its page.  So the client keeps no future that nobody waits for, and the garbage
-collector has nothing to visit for each record.
+A `SyncProducer`'s future only reads its page.  So the client keeps no future that nobody waits for,
+and the garbage collector has nothing to visit for each record.  An asyncio future must be told of
+its end, so it usually takes the place of the page.  Either is the record's *sink*.
 
 No method takes a lock: a signal handler may wait for the event loop while it interrupts any of
 them.  Each race is decided by one step on a dict or a list.  A state is always stored before the
@@ -61,11 +62,9 @@ class Listener(Protocol):
 class Page:
     """The states of up to PAGE_COUNT_MAX records, and those who wait for them."""
 
-    __slots__ = ("__weakref__", "left_count", "listeners", "states", "wakers")
+    __slots__ = ("__weakref__", "listeners", "states", "wakers")
 
     def __init__(self) -> None:
-        # Threads may lose an update, which only adds a record.
-        self.left_count = PAGE_COUNT_MAX
         self.states: dict[int, State] = {}
         # At most one for each record: an asyncio future, or a future with a callback.
         self.listeners: dict[int, Listener] = {}
@@ -115,6 +114,9 @@ class Page:
             wake()
 
 
+Sink = Page | Listener
+
+
 def offset_states(base_offset: int, partition: int, *, of_several: bool) -> Iterable[int]:
     """Return the states of consecutive offsets, without an end."""
     kind = partition << 1 | int(of_several)
@@ -131,30 +133,30 @@ def _offset_type(kind: int) -> type[int]:
     return offset_in(kind >> 1, of_several=bool(kind & 1))
 
 
-def settle(pages: Sequence[Page | None], serials: Sequence[int], states: Iterable[State]) -> None:
-    """Store the final states of records, in order.  A record without a future has no page."""
-    if not any(pages):
+def settle(sinks: Sequence[Sink | None], serials: Sequence[int], states: Iterable[State]) -> None:
+    """End the futures of records, in order.  A record without a future has no sink."""
+    if not any(sinks):
         return
-    for page, serial, state in zip(pages, serials, states, strict=False):
-        if page is None:
-            continue
-        page.states[serial] = state
-        if page.listeners or page.wakers:
-            page.notify(serial, state)
+    for sink, serial, state in zip(sinks, serials, states, strict=False):
+        if isinstance(sink, Page):
+            sink.states[serial] = state
+            if sink.listeners or sink.wakers:
+                sink.notify(serial, state)
+        elif sink is not None:
+            sink.notify(state)
 
 
-def fail(pages: Sequence[Page | None], serials: Sequence[int], failure: Failure) -> None:
+def fail(sinks: Sequence[Sink | None], serials: Sequence[int], failure: Failure) -> None:
     """Fail claimed records, in the event loop."""
-    later_pages = []
+    later_sinks = []
     later_serials = []
-    for page, serial in zip(pages, serials, strict=True):
-        if page is None:
-            continue
-        if isinstance(page.listeners.get(serial), asyncio.Future):
-            page.notify(serial, failure)
-        else:
-            later_pages.append(page)
+    for sink, serial in zip(sinks, serials, strict=True):
+        listener = sink.listeners.get(serial) if isinstance(sink, Page) else sink
+        if isinstance(listener, asyncio.Future):
+            listener.notify(failure)
+        elif sink is not None:
+            later_sinks.append(sink)
             later_serials.append(serial)
-    if later_pages:
+    if later_sinks:
         # A waiting thread wakes at once, so the producer must first finish noting the failure.
-        asyncio.get_running_loop().call_soon(settle, later_pages, later_serials, repeat(failure))
+        asyncio.get_running_loop().call_soon(settle, later_sinks, later_serials, repeat(failure))

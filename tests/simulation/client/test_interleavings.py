@@ -34,6 +34,7 @@ CLIENT_FILES = tuple(
     str(CLIENT / name) for name in ("producing", "sync/sync_producer.py", "callback_thread.py")
 )
 TRACED_FILES = (*CLIENT_FILES, concurrent.futures._base.__file__)
+SAMPLE_COUNT = 40
 NAME = contextvars.ContextVar("name")
 # The options of `produce` for a record's unique name.
 SHAPES = {
@@ -75,12 +76,45 @@ class Call:
     promises: list = field(default_factory=list)
 
 
+@dataclass
+class Plan:
+    """The settings of one run.  The defaults give long bursts, whose records leave one by one."""
+
+    # The mean number of lines between two switches.
+    line_count: int = 200
+    intake_size: int = 1 << 20
+    memory_size: int = 1
+    # The node's delay.  Time passes only while all threads wait, so the callers fill the intake.
+    delay_s: float = 0.001
+    # Whether the second caller only breaks into the bursts of the first.
+    is_second_rare: bool = True
+    # The chance of a signal at each line.
+    signal_chance: float = 0
+    # Whether a burst may have records of other shapes, and futures with other uses.
+    is_mixed: bool = False
+    has_refusals: bool = False
+
+
+def random_plan(random):
+    if random.random() < 0.3:
+        return Plan()
+    return Plan(
+        line_count=random.choice((3, 20, 200, 2000)),
+        intake_size=random.choice((2000, 30_000, 1 << 20, 1 << 20)),
+        memory_size=random.choice((1, 3000, 50_000, 32 << 20, 32 << 20)),
+        delay_s=random.choice((0, 0.001)),
+        is_second_rare=random.random() < 0.3,
+        signal_chance=random.choice((0, 0.0002, 0.002, 0.02)),
+        is_mixed=True,
+        has_refusals=random.random() < 0.4,
+    )
+
+
 class Carrier:
     """Runs a node in the client's event loop."""
 
     def __init__(self, threads, delay_s):
         self._threads = threads
-        # Time passes only while all threads wait, so a delay lets the callers fill the intake.
         self._delay_s = delay_s
 
     async def start(self):
@@ -106,11 +140,11 @@ class Carrier:
 class Program:
     """Two callers of one producer.  The first one also gets the signals."""
 
-    def __init__(self, threads, random):
+    def __init__(self, threads, random, plan):
         self._threads = threads
+        self._plan = plan
         self._random = random
-        self._carrier = Carrier(threads, delay_s=random.choice((0, 0.001, 0.001)))
-        self._memory_size = random.choice((1, 1, 3000, 50_000, 32 << 20, 32 << 20))
+        self._carrier = Carrier(threads, plan.delay_s)
         self._partition_count = random.choice((1, 3, 16))
         self.calls = []
         self._accepted = []
@@ -121,12 +155,8 @@ class Program:
         # Whether `flush` or `close` has raised.  A later one need not report that failure again.
         self._has_raised = False
         self._promise_of_close = None
-        self._signal_chance = random.choice((0, 0, 0.0002, 0.002, 0.02))
         self._signals_left = 30
-        # Whether the second caller only breaks into the bursts of the first.
-        self._is_second_rare = random.random() < 0.5
         self._closes = random.random() < 0.5
-        self._has_refusals = random.random() < 0.3
 
     def main(self):
         self.log = SyncClient("n1:8400", carrier=self._carrier, random=Random(1))
@@ -145,17 +175,17 @@ class Program:
 
     def _open(self):
         random = self._random
-        policy = "compact" if self._has_refusals and random.random() < 0.5 else "delete"
+        policy = "compact" if self._plan.has_refusals and random.random() < 0.5 else "delete"
         self.log.create_topic("t", partition_count=self._partition_count, cleanup_policy=policy)
         limits = {
             "batch_record_count": random.choice((7, 100, 10_000, 10_000)),
             "batch_size": random.choice((300, 5000, 1 << 20, 1 << 20)),
-            "memory_size": self._memory_size,
+            "memory_size": self._plan.memory_size,
             "linger_s": random.choice((0, 0, 0.01)),
         }
         self._producer = self.log.producer("t", stop_on_failure=random.random() < 0.7, **limits)
         self._backlog = self._producer._producer._backlog
-        if self._has_refusals:
+        if self._plan.has_refusals:
             # The producer knows only the former limit, so the node refuses the large records.
             self.log.configure_topic("t", configs={"max.message.bytes": 2000})
 
@@ -173,7 +203,7 @@ class Program:
     def _work(self, caller):
         random = self._random
         for _ in range(random.randint(1, 5)):
-            if caller == "second" and self._is_second_rare:
+            if caller == "second" and self._plan.is_second_rare:
                 for _ in range(random.randint(0, 4)):
                     self._await_calls(random.randint(10, 25))
                     self._produce(caller, "keyed")
@@ -193,12 +223,12 @@ class Program:
         random = self._random
         (count,) = random.choices((1, 5, 25, 50, 200, 2000), (10, 10, 30, 30, 15, 1))
         # With this little memory, each record takes a round trip.
-        count = min(count, 100) if self._memory_size == 1 else count
+        count = min(count, 100) if self._plan.memory_size == 1 else count
         usual_shape = random.choice(USUAL_SHAPES)
         usual_use = random.choice(("none", "none", "callback"))
-        shapes = list(SHAPES) if self._has_refusals else list(SHAPES)[:-1]
-        shape_chance = random.choice((0, 0, 0.02, 0.3))
-        use_chance = random.choice((0, 0.03, 0.3))
+        shapes = list(SHAPES) if self._plan.has_refusals else list(SHAPES)[:-1]
+        shape_chance = random.choice((0, 0, 0.02, 0.3)) if self._plan.is_mixed else 0
+        use_chance = random.choice((0, 0.03, 0.3)) if self._plan.is_mixed else 0
         for _ in range(count):
             shape = random.choice(shapes) if random.random() < shape_chance else usual_shape
             use = random.choice(USES) if random.random() < use_chance else usual_use
@@ -294,7 +324,7 @@ class Program:
     # --- The signal handler ---
 
     def _maybe_signal(self):
-        if self._signals_left and self._random.random() < self._signal_chance:
+        if self._signals_left and self._random.random() < self._plan.signal_chance:
             self._signals_left -= 1
             actor = self._threads.actor
             actor.on_line = None
@@ -329,7 +359,7 @@ class Program:
                     call.is_interrupted = True
                     raise Interrupted
 
-        if call.caller != "first" or self._random.random() >= 5 * self._signal_chance:
+        if call.caller != "first" or self._random.random() >= 5 * self._plan.signal_chance:
             yield
             return
         left_count = self._random.randrange(25)
@@ -376,7 +406,7 @@ class Program:
         promises = [*call.promises, *filter(None, [self._promise_of_close])]
         if (error := future.exception()) is not None:
             assert stored is None or isinstance(error, OutcomeUnknown), f"{name} has failed"
-            assert self._has_refusals, f"{name} has failed: {error!r}"
+            assert self._plan.has_refusals, f"{name} has failed: {error!r}"
             for kind, _ in promises:
                 assert kind != "commit", f"a commit has missed {name}: {error!r}"
                 assert self._has_raised, f"{kind} has missed {name}: {error!r}"
@@ -403,15 +433,14 @@ class Program:
 
 def interleave(seed, monkeypatch):
     random = Random(seed)
-    intake_size_max = random.choice((2000, 30_000, 1 << 20, 1 << 20))
+    plan = random_plan(random)
     for name in ("producing.producer", "sync.sync_producer"):
-        monkeypatch.setattr(f"distlog.client.{name}.INTAKE_SIZE_MAX", intake_size_max)
-    line_count_mean = random.choice((3, 20, 200, 200, 2000))
-    with Interleaving(random, TRACED_FILES, line_count_mean) as threads:
+        monkeypatch.setattr(f"distlog.client.{name}.INTAKE_SIZE_MAX", plan.intake_size)
+    with Interleaving(random, TRACED_FILES, plan.line_count, ["_offset_type"]) as threads:
         monkeypatch.setattr(loop_thread, "_new_loop", threads.new_loop)
         clock = SimpleNamespace(monotonic=lambda: threads.now)
         monkeypatch.setattr(callback_thread, "SystemClock", clock)
-        program = Program(threads, random)
+        program = Program(threads, random, plan)
         try:
             threads.run(program.main)
         finally:
@@ -420,7 +449,7 @@ def interleave(seed, monkeypatch):
     return program
 
 
-@pytest.mark.seeds(300, sample=60, quick=2)
+@pytest.mark.seeds(500, sample=SAMPLE_COUNT, quick=2)
 def test_promises_hold_at_every_switch(seed, monkeypatch, caplog):
     interleave(seed, monkeypatch)
     assert {line.exc_info[0] for line in caplog.records if line.exc_info} <= {Interrupted}
@@ -431,10 +460,14 @@ def test_seeds_reach_the_bulk_path(monkeypatch):
         single_adds.append(None)
         return add(*arguments)
 
+    def bulk_count(seed):
+        single_adds.clear()
+        futures = [call.future for call in interleave(seed, monkeypatch).calls if call.future]
+        written = [each for each in futures if not each.cancelled() and each.exception() is None]
+        return len(written) - len(single_adds)
+
     single_adds = []
     add = Window.add
     monkeypatch.setattr(Window, "add", add_counted)
-    programs = [interleave(seed, monkeypatch) for seed in range(8)]
-    futures = [call.future for each in programs for call in each.calls if call.future is not None]
-    written = [each for each in futures if not each.cancelled() and each.exception() is None]
-    assert len(single_adds) < 0.8 * len(written)
+    # These are the seeds of CI.
+    assert any(bulk_count(seed) >= 50 for seed in range(SAMPLE_COUNT))

@@ -72,7 +72,7 @@ async def test_burst_makes_the_same_blocks(seed, monkeypatch):
     for _ in range(3):
         for record in random_records(random):
             singly.produce_nowait(**record)
-            together.give(**record, page=Page())
+            together.give(**record, sink=Page())
         while together.intake.items:
             together.intake.take_ready()
         assert state_of(together) == state_of(singly)
@@ -87,7 +87,7 @@ async def test_burst_ends_with_the_record_that_fills_the_window(record_count_max
     producer = producer_with(BatchLimits(1 << 20, record_count_max, 50_000), 3)
     (window,) = producer.pipeline.windows
     for number in range(1000):
-        producer.give(**RECORD | {"key": b"%d" % number}, page=Page())
+        producer.give(**RECORD | {"key": b"%d" % number}, sink=Page())
     for _ in range(1000):
         producer.intake.take_ready()
     assert 50_000 <= window.cost < 50_150
@@ -120,7 +120,7 @@ async def test_record_that_meets_the_end_is_turned_down(end):
     producer = producer_with(BatchLimits(), 1)
     producer.intake._next_serial = end_then_number
     with pytest.raises(ProducerStopped):
-        producer.give(**RECORD, page=Page())
+        producer.give(**RECORD, sink=Page())
     await stop(producer)
     assert not producer._backlog.losses
 

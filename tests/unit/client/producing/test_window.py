@@ -207,15 +207,13 @@ def test_partial_block_is_cut_if_few_in_flight() -> None:
 
 async def test_futures_get_offset_of_each_record() -> None:
     window = window_of(record_count_max=100)
-    page = Page()
     first, cancelled, whole = RecordFuture(), RecordFuture(), RecordFuture()
-    page.listeners |= {1: first, 2: cancelled, 3: whole}
     window.add(b"nobody waits")
-    window.add(b"1", 0, page, serial=1)
-    window.add(b"2", 0, page, serial=2)
+    window.add(b"1", 0, first)
+    window.add(b"2", 0, cancelled)
     cancelled.cancel()
     window.cut()
-    window.add_batch([b"3", b"4"], 0, page, serial=3)
+    window.add_batch([b"3", b"4"], 0, whole)
     take_all_that_fit(window)
     window.take_answered().settle(70)
     window.take_answered().settle(100)
