@@ -20,6 +20,8 @@ import pytest
 from tests.support.virtual_loop import VirtualLoop
 
 TIME_LIMIT_S = 300.0
+# At each line.  A call of the product has a few dozen.
+BREAK_IN_CHANCE = 0.03
 # More switches than this are a livelock.
 SWITCH_COUNT_MAX = 200_000
 # Switches become rarer after this many, because each one needs the scheduler of the system.
@@ -65,6 +67,8 @@ class Interleaving(ExitStack):
         self._switch_count = 0
         self.is_switching = False
         self._actors = []
+        # The thread that is in `break_in`.
+        self._intruder = None
         self._local = threading.local()
         self._failure = None
         self._ended = held_lock()
@@ -107,6 +111,12 @@ class Interleaving(ExitStack):
         actor.deadline = math.inf
         return is_ready()
 
+    def break_in(self, is_ready, timeout_s):
+        """Like `wait`, but interrupt the running thread within a few lines of the condition."""
+        self._intruder = self.actor
+        self.wait(is_ready, timeout_s)
+        self._intruder = None
+
     def _on_call(self, frame, _event, _argument):
         code = frame.f_code
         is_traced = code.co_filename.startswith(self._traced_files)
@@ -119,13 +129,16 @@ class Interleaving(ExitStack):
             if actor.on_line is not None:
                 actor.on_line()
             self._lines_left -= 1
-            if self._lines_left < 0:
+            intruder = self._intruder
+            if intruder and intruder.is_ready() and self._random.random() < BREAK_IN_CHANCE:
+                self._switch(actor, intruder)
+            elif self._lines_left < 0:
                 self._switch(actor)
             else:
                 self.on_step()
         return self._on_line
 
-    def _switch(self, actor):
+    def _switch(self, actor, preferred=None):
         """Hand the baton to a thread that can run, and wait for its return."""
         self.is_switching = True
         try:
@@ -134,6 +147,7 @@ class Interleaving(ExitStack):
         except Exception as error:
             self._fail(error)
         self.is_switching = False
+        chosen = preferred or chosen
         if chosen is not actor:
             chosen.baton.release()
             if actor is not None:

@@ -217,7 +217,7 @@ class Program:
 
     def _await_calls(self, count):
         end = len(self.calls) + count
-        self._threads.wait(lambda: len(self.calls) >= end, timeout_s=1)
+        self._threads.break_in(lambda: len(self.calls) >= end, timeout_s=1)
 
     def _write_burst(self, caller):
         random = self._random
