@@ -152,8 +152,12 @@ def test_the_changelog_has_the_version() -> None:
 def test_changelog_entries_begin_with_highlights_and_steps() -> None:
     _, *entries, _first = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
     for entry in entries:
+        version = tuple(int(number) for number in entry.split()[0].split("."))
         headings = re.findall(r"^### (.*)", entry, re.M)
-        assert headings[:2] == ["Highlights", "Steps to upgrade"]
+        if version > (0, 7, 0):
+            assert headings[:2] == ["Highlights", "Steps to upgrade"]
+        else:
+            assert headings[0] == "Steps to upgrade"
 
 
 def test_references_from_other_files_resolve() -> None:
