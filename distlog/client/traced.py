@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
-from distlog.base.tracing.spans import NO_TRACER, Parent, Span, SpanKind, Tracer
+from distlog.base.tracing.spans import NO_TRACER, Attributes, Parent, Span, SpanKind, Tracer
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import DistlogError
@@ -60,6 +60,26 @@ async def sent(span: Span, sending: Awaitable[int]) -> int:
     span.note({"distlog.offset": offset})
     span.end()
     return offset
+
+
+@contextmanager
+def transacting(tracer: Tracer, parent: Parent | None, record_count: int) -> Iterator[Span | None]:
+    """Record the commit of a transaction; the span is None if it is not sampled."""
+    about: Attributes = {
+        "messaging.system": "distlog",
+        "messaging.operation.name": "transaction",
+        "messaging.operation.type": "send",
+        "messaging.batch.message_count": record_count,
+    }
+    span = tracer.begin("transaction", SpanKind.PRODUCER, parent, about)
+    try:
+        yield span
+    except BaseException as error:
+        if span is not None:
+            span.end(problem_of(error))
+        raise
+    if span is not None:
+        span.end()
 
 
 async def attempt(

@@ -58,6 +58,8 @@ class ForwardedCall(msgspec.Struct, array_like=True, frozen=True):
     # How long the caller wants to wait for a quota, or None if it has not said.
     # Nodes of 0.4.0 ignore this field.
     quota_wait_s: Annotated[int, msgspec.Meta(ge=0, le=60)] | None = None
+    # The headers with the caller's trace context.  Nodes before 0.10.0 ignore this field.
+    trace: Annotated[tuple[tuple[Text, Text], ...], msgspec.Meta(max_length=2)] = ()
 
 
 # Takes the id of the asking node and its call, and returns the response.

@@ -21,6 +21,10 @@ from distlog.base.tracing.spans import (
     CONTEXT_SIZE,
     NO_ATTRIBUTES,
     NO_TRACER,
+    TRACE_PARENT,
+    TRACE_PARENT_SIZE_MAX,
+    TRACE_STATE,
+    TRACE_STATE_SIZE_MAX,
     Attributes,
     Metadata,
     Parent,
@@ -33,11 +37,6 @@ from distlog.base.version import __version__
 logger = logging.getLogger("distlog.tracing.recording")
 
 SCOPE = "distlog"
-TRACE_PARENT = "traceparent"
-TRACE_STATE = "tracestate"
-# The W3C formats.  Version 00 of traceparent has 55 characters, and later versions may have more.
-TRACE_PARENT_SIZE_MAX = 128
-TRACE_STATE_SIZE_MAX = 512
 TRACE_ID_SIZE = 16
 SPAN_ID_SIZE = 8
 NOTHING = Context()

@@ -17,6 +17,13 @@ from typing import Any, Protocol
 # traceparent.
 CONTEXT_SIZE = 25
 
+# The names and the sizes of the W3C headers.  Version 00 of traceparent has 55 characters, and
+# later versions may have more.
+TRACE_PARENT = "traceparent"
+TRACE_STATE = "tracestate"
+TRACE_PARENT_SIZE_MAX = 128
+TRACE_STATE_SIZE_MAX = 512
+
 Attributes = Mapping[str, str | int | bool]
 NO_ATTRIBUTES: Attributes = MappingProxyType({})
 # A possible parent of a span, in the representation of its tracer.

@@ -15,9 +15,11 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
 from distlog.base.shard_roles import CONTROLLER
+from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.records import block_of, encoded, form_of
+from distlog.client.traced import attempt
 from distlog.client.transport.attempts import Deadline, is_unknown_call, write_error
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.placement import forget_placement, placement_of
@@ -53,7 +55,8 @@ class Write(NamedTuple):
 class AtomicWrites:
     """Sends the transactions of one event loop."""
 
-    def __init__(self, routing: Routing, timeout_s: float) -> None:
+    def __init__(self, routing: Routing, timeout_s: float, tracer: Tracer = NO_TRACER) -> None:
+        self.tracer = tracer
         self._routing = routing
         self._timeout_s = timeout_s
         self._partitions = KnownPartitions()
@@ -61,7 +64,12 @@ class AtomicWrites:
         self._identities: dict[int, IdentityPool] = {}
 
     async def send(
-        self, writes: Sequence[Write], with_commit: WithCommit, *, has_offsets: bool = False
+        self,
+        writes: Sequence[Write],
+        with_commit: WithCommit,
+        *,
+        has_offsets: bool = False,
+        span: Span | None = None,
     ) -> list[int]:
         """Write all records and the commit, or nothing; return the offsets of the records.
 
@@ -70,6 +78,7 @@ class AtomicWrites:
 
         Args:
             has_offsets: Whether `with_commit` may add offsets, which only shard 0 stores.
+            span: The parent of the attempts; None if the transaction is not traced.
         """
         deadline = Deadline(self._timeout_s)
         topics = list(dict.fromkeys(write.topic for write in writes))
@@ -85,7 +94,7 @@ class AtomicWrites:
                 for partition, each in places.items()
             ]
             try:
-                response = await self._deliver(identities, appends, with_commit, deadline)
+                response = await self._deliver(identities, appends, with_commit, deadline, span)
                 break
             except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
                 for topic in topics:
@@ -199,11 +208,12 @@ class AtomicWrites:
         appends: Sequence[log_pb2.ProduceBatchRequest],
         with_commit: WithCommit,
         deadline: Deadline,
+        span: Span | None,
     ) -> log_pb2.TransactResponse:
         async def send(node: RemoteNode, timeout_s: float) -> log_pb2.TransactResponse:
             return await with_commit(
                 lambda commit: _transact(
-                    node, log_pb2.TransactRequest(appends=appends, commit=commit), timeout_s
+                    node, log_pb2.TransactRequest(appends=appends, commit=commit), timeout_s, span
                 )
             )
 
@@ -220,12 +230,12 @@ class AtomicWrites:
 
 
 async def _transact(
-    node: RemoteNode, request: log_pb2.TransactRequest, timeout_s: float
+    node: RemoteNode, request: log_pb2.TransactRequest, timeout_s: float, span: Span | None
 ) -> log_pb2.TransactResponse:
     metadata = size_metadata(request.ByteSize())
     try:
-        response: log_pb2.TransactResponse = await node.log.Transact(
-            request, timeout=timeout_s, metadata=metadata
+        response: log_pb2.TransactResponse = await attempt(
+            span, node, "Transact", request, timeout_s, metadata
         )
     except grpc.aio.AioRpcError as error:
         if is_unknown_call(error):

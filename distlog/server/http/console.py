@@ -14,6 +14,7 @@ import math
 import re
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import cache
 from importlib.resources import files
 from string import Template
@@ -56,6 +57,7 @@ from distlog.server.http.routing import (
 )
 from distlog.server.http.sessions import Sessions
 from distlog.server.http.throttling import ChargedResponse, begin_call
+from distlog.server.http.traced import trace_in
 
 logger = logging.getLogger("distlog.server.console")
 
@@ -212,6 +214,8 @@ class ConsoleApp:
         caller = await self._sessions.identify(request, method, is_public=is_public)
         if not self._sessions.is_stranger(caller):
             request.state.connection.trust()
+        if trace := trace_in(request.headers):
+            caller = replace(caller, trace=trace)
         call = Call(request, caller, method, held)
         await begin_call(self._gateway, call)
         return call

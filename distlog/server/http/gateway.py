@@ -23,6 +23,7 @@ from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import error_from_status
 from distlog.base.levels import LEADER_CHECKS_LEVEL
 from distlog.base.shard_roles import CONTROLLER
+from distlog.base.tracing.spans import Metadata
 from distlog.cluster.forwarding import OTHER_METHODS, ForwardedCall, Forwarder
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
@@ -79,6 +80,8 @@ class Caller(StandIn):
     is_forwarded: bool = False
     # How long the caller will wait for a quota rather than be refused; None if it has not said.
     quota_wait_s: int | None = None
+    # The headers with the caller's trace context.
+    trace: Metadata = ()
 
     @property
     def token_user(self) -> TokenUser | None:
@@ -103,7 +106,7 @@ class Caller(StandIn):
         return self.address
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        return ((CLIENT_ID, self.client_id), KNOWS_SHARDS)
+        return ((CLIENT_ID, self.client_id), KNOWS_SHARDS, *self.trace)
 
     async def abort(
         self, _code: Any, _text: str, trailers: Sequence[tuple[str, bytes]]
@@ -298,6 +301,7 @@ class Gateway:
             client_id=caller.client_id,
             token=None if user is None else (sorted(user.groups), user.expires_ms),
             quota_wait_s=caller.quota_wait_s,
+            trace=caller.trace,
         )
 
     async def ask_shard(self, shard: int, method: str, timeout_s: float) -> bytes | None:
@@ -324,6 +328,7 @@ class Gateway:
             client_id=call.client_id,
             is_forwarded=True,
             quota_wait_s=call.quota_wait_s,
+            trace=call.trace,
         )
         if call.token is not None:
             caller = self._with_token(caller, call.method, *call.token)

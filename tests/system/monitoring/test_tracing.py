@@ -10,10 +10,15 @@ import gzip
 import json
 import threading
 from collections.abc import Iterator
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.request import Request, urlopen
 
+import grpc.aio
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.trace import format_trace_id
 
 from distlog.client import Client
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, random_host, until
@@ -253,3 +258,72 @@ def test_console_spans_are_lines_and_logs_name_them(
     (ready,) = [line for line in lines if line.get("event") == "this node is ready for clients"]
     assert ready["address"] == node.address
     assert SECRET.decode() not in node.says()
+
+
+async def test_trace_follows_http_at_a_follower_and_transactions(
+    make_cluster: MakeCluster, collector: Collector
+) -> None:
+    cluster = asked(make_cluster(), OTEL_EXPORTER_OTLP_ENDPOINT=collector.endpoint)
+    cluster.serve_console()
+    cluster.start()
+    await cluster.all_ready()
+    url = f"{cluster[(await cluster.followers())[0]].console_url}/v1/topics/default/records"
+    trace_ids = [TRACE_ID]
+    for state in ("a=b", "a=" + "b" * 2000):
+        headers = {"traceparent": f"00-{TRACE_ID}-00f067aa0ba902b7-01", "tracestate": state}
+        request = Request(url, SECRET, headers | {"Content-Type": "application/octet-stream"})
+        (await asyncio.to_thread(urlopen, request, timeout=20)).close()
+
+    provider = TracerProvider(shutdown_on_exit=False)
+    async with (
+        Client(cluster.addresses, tracer_provider=provider) as client,
+        client.consume(group="g") as consumer,
+    ):
+        assert not (await anext(consumer)).headers
+        for member in (consumer, None):
+            with provider.get_tracer("shop").start_as_current_span("order") as span:
+                async with client.transaction(member) as transaction:
+                    transaction.produce(SECRET)
+            trace_ids.append(format_trace_id(span.get_span_context().trace_id))
+
+    async def is_there() -> bool:
+        applied = {(node, trace) for node, name, trace in collector.spans if name == "apply"}
+        served = [trace for _, name, trace in collector.spans if name.startswith("POST /v1/")]
+        is_complete = applied >= {(node, trace) for node in NODE_IDS for trace in trace_ids}
+        return is_complete and served == [TRACE_ID, TRACE_ID]
+
+    await until(is_there, "each node has applied each write in its caller's trace")
+    assert SECRET not in collector.bytes
+
+
+class Passing(grpc.aio.StreamStreamClientInterceptor):
+    """Does nothing.  `opentelemetry-instrument` gives each channel such an interceptor."""
+
+    async def intercept_stream_stream(self, continuation, details, requests):
+        return await continuation(details, requests)
+
+
+async def test_intercepted_streams_leave_no_task(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The garbage collection of such a task prints a RuntimeError."""
+    cluster = make_cluster(("n1",))
+    cluster.start()
+    await cluster.leader()
+    intercepted = partial(grpc.aio.insecure_channel, interceptors=[Passing()])
+    monkeypatch.setattr(grpc.aio, "insecure_channel", intercepted)
+
+    async def write(client: Client) -> list[asyncio.Task]:
+        for _ in range(2):
+            await client.produce(b"x")
+        tasks = [each for each in asyncio.all_tasks() if "_consume_request_iterator" in repr(each)]
+        assert tasks
+        return tasks
+
+    async with Client(cluster.addresses) as client:
+        tasks = await write(client)
+    assert not (await asyncio.wait(tasks, timeout=20))[1], "the client has ended the stream"
+    async with Client(cluster.addresses) as client:
+        tasks = await write(client)
+        cluster.kill("n1")
+        assert not (await asyncio.wait(tasks, timeout=20))[1], "the node has ended the stream"

@@ -211,11 +211,11 @@ async def test_transaction_survives_a_rebalance(
     async with opened(tmp_path) as client, client.consume("in", group="g") as first:
         generations = []
 
-        async def overtaken(node: Any, request: Any, timeout_s: float) -> Any:
+        async def overtaken(node: Any, request: Any, timeout_s: float, span: Any) -> Any:
             generations.append(request.commit.generation)
             if len(generations) == 1:
                 await client.consume("out", group="g").__aenter__()
-            return await transact(node, request, timeout_s)
+            return await transact(node, request, timeout_s, span)
 
         monkeypatch.setattr(atomic_writes, "_transact", overtaken)
         record = await anext(first)
