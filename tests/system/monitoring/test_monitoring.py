@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from confluent_kafka.admin import AdminClient, NewTopic
 from cryptography.x509 import load_pem_x509_certificate
 
 from distlog.client.client import Client
@@ -158,8 +159,10 @@ async def test_every_panel_of_the_dashboard_has_data(
     # Two panels also show the journal's disk, of the nodes that have one.
     cluster["n3"].arguments += ["--journal-dir", str(tmp_path / "journal")]
     (tmp_path / "journal").mkdir()
+    kafka_address = cluster.serve_kafka()
     cluster.start()
     await cluster.leader()
+    kafka = AdminClient({"bootstrap.servers": kafka_address})
     prometheus.start(RULES.read_text("utf-8"))
     # shards/test_monitoring.py covers the other queries.
     missing = {
@@ -173,6 +176,8 @@ async def test_every_panel_of_the_dashboard_has_data(
     is_over: list[bool] = []
     async with Client(cluster.addresses) as client, asyncio.TaskGroup() as tasks:
         await client.reset_group("workers", "earliest", topic="default")
+        await client.configure_queue("jobs")
+        await client.reset_queue("jobs", "earliest", topic="default")
 
         async def write_and_read() -> None:
             producer = await client.open_producer()
@@ -183,6 +188,8 @@ async def test_every_panel_of_the_dashboard_has_data(
         tasks.create_task(write_and_read())
 
         async def answered() -> bool:
+            refused = kafka.create_topics([NewTopic("default", 1)])["default"]
+            assert await asyncio.to_thread(refused.exception, 20)
             for panel, expression in list(missing.items()):
                 found = await prometheus.query(expression)
                 if found:
@@ -295,6 +302,7 @@ def rules_at_once() -> str:
     """Return the rules, changed so that the drill's alerts fire at once."""
     rules = RULES.read_text("utf-8")
     for name in EXPECTED:
-        rules, count = re.subn(rf"(alert: Distlog{name}\n.*\n.*\n +for: )\S+", r"\g<1>1s", rules)
+        delay = rf"(alert: Distlog{name}\n(?: +#.*\n)*.*\n.*\n +for: )\S+"
+        rules, count = re.subn(delay, r"\g<1>1s", rules)
         assert count == 1
     return rules

@@ -57,7 +57,8 @@ async def test_dashboard_and_alerts_cover_both_shards(make_cluster, tmp_path):
         expected = {("NoLeader", "1"), ("NotReady", "1"), ("ShardSilent", "1"), ("NodeDown", None)}
         return await alerts() == expected
 
-    missing = list(queries())
+    # monitoring/test_monitoring.py covers the panels for Kafka and for queues.
+    missing = [name for name in queries() if not name.startswith(("Kafka:", "Queues:"))]
     with ExitStack() as stack:
         prometheus.start(RULES.read_text("utf-8"))
         stack.callback(prometheus.stop)
