@@ -18,6 +18,18 @@ tests:
             exp_annotations:
               summary: "n1 does not respond"
               runbook: docs/operate/alerts.md#distlognodedown
+  - name: NodeRestarts
+    interval: 1m
+    input_series:
+      - {series: 'distlog_start_time_seconds{job="distlog", instance="n1"}', values: '0+60x3'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DistlogNodeRestarts
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, instance: n1}
+            exp_annotations:
+              summary: "n1 has restarted 3 times in an hour"
+              runbook: docs/operate/alerts.md#distlognoderestarts
   - name: NotReady
     interval: 1m
     input_series:
@@ -112,6 +124,33 @@ tests:
             exp_annotations:
               summary: "writes stop if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
+  - name: LinkDown
+    interval: 1m
+    input_series:
+      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n2"}', values: '0x6'}
+      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="dead"}', values: '0x6'}
+      - {series: 'distlog_node_info{job="distlog", instance="n2", node_id="n2"}', values: '1x6'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: DistlogLinkDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, instance: n1, member: n2}
+            exp_annotations:
+              summary: "n1 has no lasting connection to n2, so a failover may fail"
+              runbook: docs/operate/alerts.md#distloglinkdown
+  - name: TwoVoters
+    interval: 1m
+    input_series:
+      - {series: 'distlog_members{job="distlog", instance="n1", kind="voter"}', values: '2x16'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="n1"}', values: '1x16'}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: DistlogTwoVoters
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog}
+            exp_annotations:
+              summary: "the cluster has two voters, so it cannot fail over"
+              runbook: docs/operate/alerts.md#distlogtwovoters
   - name: StorageFull
     interval: 1m
     input_series:
@@ -141,7 +180,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the disk of n1 is nearly full"
+              summary: "the disk of n1 is nearly full, or will be within four hours"
               runbook: docs/operate/alerts.md#distlogdiskfillsup
   - name: JournalDiskFillsUp
     interval: 1m
@@ -194,6 +233,31 @@ tests:
             exp_annotations:
               summary: "consumer group workers has fallen 1500 records further behind"
               runbook: docs/operate/alerts.md#distloggrouplaggrows
+  - name: GroupStalled
+    interval: 1m
+    input_series:
+      - {series: 'distlog_group_stalled_seconds{job="distlog", instance="n1", group="g"}', values: '1020+60x3'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DistlogGroupStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, group: g}
+            exp_annotations:
+              summary: "records have waited for 20m 0s, and consumer group g does not advance"
+              runbook: docs/operate/alerts.md#distloggroupstalled
+  - name: GroupLostRecords
+    interval: 1m
+    input_series:
+      - {series: 'distlog_group_lost_records{job="distlog", instance="n1", group="g"}', values: '7'}
+      - {series: 'distlog_group_loss_age_seconds{job="distlog", instance="n1", group="g"}', values: '0'}
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: DistlogGroupLostRecords
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, group: g}
+            exp_annotations:
+              summary: "7 records were deleted before consumer group g committed them"
+              runbook: docs/operate/alerts.md#distloggrouplostrecords
   - name: LeaderChanges
     interval: 1m
     input_series:
@@ -533,9 +597,22 @@ tests:
               severity: warning
               job: distlog
               instance: n1
+              queue: writes
             exp_annotations:
-              summary: "a queue of n1 is nearly full"
+              summary: "the queue `writes` of n1 is nearly full"
               runbook: docs/operate/alerts.md#distlogoverloaded
+  - name: LimitNear
+    interval: 1m
+    input_series:
+      - {series: 'distlog_limit_fill_ratio{job="distlog", instance="n1", limit="partitions"}', values: '0.9'}
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: DistlogLimitNear
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, limit: partitions}
+            exp_annotations:
+              summary: "the cluster is at 90% of its limit of partitions"
+              runbook: docs/operate/alerts.md#distloglimitnear
   - name: JournalFull
     interval: 1m
     input_series:
@@ -583,6 +660,19 @@ tests:
             exp_annotations:
               summary: "the certificate of n1, or of an authority that it trusts, expires soon"
               runbook: docs/operate/alerts.md#distlogcertificateexpires
+  - name: CertificateExpired
+    interval: 1m
+    input_series:
+      - {series: 'distlog_certificate_expiry_timestamp_seconds{job="distlog", instance="n1"}', values: '90 90 stale'}
+      - {series: 'up{job="distlog", instance="n1"}', values: '1 1 0'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DistlogCertificateExpired
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, instance: n1}
+            exp_annotations:
+              summary: "the certificate of n1 has expired, so new connections fail"
+              runbook: docs/operate/alerts.md#distlogcertificateexpired
   - name: LoggedErrors
     interval: 1m
     input_series:

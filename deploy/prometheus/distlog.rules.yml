@@ -14,6 +14,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not respond"
           runbook: docs/operate/alerts.md#distlognodedown
+      - alert: DistlogNodeRestarts
+        expr: >-
+          changes(distlog_start_time_seconds[1h]) > 2
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour"
+          runbook: docs/operate/alerts.md#distlognoderestarts
       - alert: DistlogNotReady
         expr: >-
           distlog_ready == 0
@@ -41,6 +50,25 @@ groups:
         annotations:
           summary: "writes stop if one more node{{ with $labels.shard }} of shard {{ . }}{{ end }} fails"
           runbook: docs/operate/alerts.md#distlogmajorityatrisk
+      - alert: DistlogLinkDown
+        # Only members that answer Prometheus count: DistlogNodeDown reports the others.
+        expr: >-
+          (distlog_member_connected == 0 or increase(distlog_member_disconnections_total[5m]) > 4) and on (job, namespace, release, shard, member) label_replace(distlog_node_info, "member", "$1", "node_id", "(.*)")
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has no lasting connection to {{ $labels.member }}, so a failover may fail"
+          runbook: docs/operate/alerts.md#distloglinkdown
+      - alert: DistlogTwoVoters
+        expr: >-
+          max by (job, namespace, release, shard) (distlog_members{kind="voter"} and on (job, namespace, release, instance) distlog_raft_is_leader == 1) == 2
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.shard }}shard {{ . }}{{ else }}the cluster{{ end }} has two voters, so it cannot fail over"
+          runbook: docs/operate/alerts.md#distlogtwovoters
       - alert: DistlogStorageFull
         expr: >-
           distlog_storage_full == 1
@@ -51,13 +79,15 @@ groups:
           summary: "{{ $labels.instance }} refuses writes: its disk is full, or it cannot open files"
           runbook: docs/operate/alerts.md#distlogstoragefull
       - alert: DistlogDiskFillsUp
+        # The second part sees steady growth.  Its 15 minutes and `for` outlast a bulk load of ten minutes, so it looks 20 minutes further ahead.
+        # The third part sees growth that comes in bursts.  Both wait until the node has reported for their whole range.
         expr: >-
-          distlog_disk_free_bytes < 4 * distlog_reserve_max_bytes or (predict_linear(distlog_disk_free_bytes[1h], 4 * 3600) < 0 and distlog_disk_free_bytes < 100 * distlog_reserve_max_bytes)
+          distlog_disk_free_bytes < 4 * distlog_reserve_max_bytes or (max_over_time(predict_linear(distlog_disk_free_bytes[5m], 4 * 3600 + 20 * 60)[15m:1m]) < 0 and distlog_disk_free_bytes offset 15m) or (max_over_time(predict_linear(distlog_disk_free_bytes[1h], 4 * 3600 + 80 * 60)[75m:5m]) < 0 and distlog_disk_free_bytes offset 75m)
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "the disk of {{ $labels.instance }} is nearly full"
+          summary: "the disk of {{ $labels.instance }} is nearly full, or will be within four hours"
           runbook: docs/operate/alerts.md#distlogdiskfillsup
       - alert: DistlogJournalDiskFillsUp
         expr: >-
@@ -79,14 +109,34 @@ groups:
           runbook: docs/operate/alerts.md#distlogfollowerlags
       - alert: DistlogGroupLagGrows
         # Each shard's leader reports the lag in its own partitions.  The sum leaves out a shard that reported nothing 30 minutes ago.
+        # The groups of mirror topics read at the source.
         expr: >-
-          sum by (job, namespace, release, group) (min by (job, namespace, release, shard, group) (min_over_time(distlog_group_lag_records[15m])) - max by (job, namespace, release, shard, group) (max_over_time(distlog_group_lag_records[15m] offset 30m))) > 1000
+          sum by (job, namespace, release, group) (min by (job, namespace, release, shard, group) (min_over_time(distlog_group_lag_records[15m])) - max by (job, namespace, release, shard, group) (max_over_time(distlog_group_lag_records[15m] offset 30m))) > 1000 unless max by (job, namespace, release, group) (max_over_time(distlog_group_mirrored_lag_records[5m]))
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "consumer group {{ $labels.group }} has fallen {{ $value }} records further behind"
           runbook: docs/operate/alerts.md#distloggrouplaggrows
+      - alert: DistlogGroupStalled
+        expr: >-
+          max by (job, namespace, release, group) (distlog_group_stalled_seconds) > 900
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "records have waited for {{ $value | humanizeDuration }}, and consumer group {{ $labels.group }} does not advance"
+          runbook: docs/operate/alerts.md#distloggroupstalled
+      - alert: DistlogGroupLostRecords
+        # The group "*" stands for all groups without a series.
+        expr: >-
+          max by (job, namespace, release, group) (distlog_group_lost_records and distlog_group_loss_age_seconds < 900)
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} records were deleted before consumer group {{ $labels.group }} committed them"
+          runbook: docs/operate/alerts.md#distloggrouplostrecords
       - alert: DistlogLeaderChanges
         expr: >-
           increase(distlog_raft_leader_changes_total[15m]) > 5
@@ -263,13 +313,22 @@ groups:
           runbook: docs/operate/alerts.md#distloginternalerrors
       - alert: DistlogOverloaded
         expr: >-
-          distlog_proposals_bytes / distlog_proposals_max_bytes > 0.8 or distlog_calls_running / distlog_calls_max > 0.8 or distlog_tails_open / distlog_tails_max > 0.8 or distlog_unread_bytes / distlog_unread_max_bytes > 0.8 or distlog_inbox_bytes / distlog_inbox_max_bytes > 0.8
+          label_replace(distlog_proposals_bytes / distlog_proposals_max_bytes > 0.8, "queue", "writes", "", "") or label_replace(distlog_calls_running / distlog_calls_max > 0.8, "queue", "calls", "", "") or label_replace(distlog_tails_open / distlog_tails_max > 0.8, "queue", "tails", "", "") or label_replace(distlog_unread_bytes / distlog_unread_max_bytes > 0.8, "queue", "unread", "", "") or label_replace(distlog_inbox_bytes / distlog_inbox_max_bytes > 0.8, "queue", "inbox", "", "")
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "a queue of {{ $labels.instance }} is nearly full"
+          summary: "the queue `{{ $labels.queue }}` of {{ $labels.instance }} is nearly full"
           runbook: docs/operate/alerts.md#distlogoverloaded
+      - alert: DistlogLimitNear
+        expr: >-
+          max by (job, namespace, release, shard, limit) (distlog_limit_fill_ratio) > 0.8
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the cluster is at {{ $value | humanizePercentage }} of its limit of {{ $labels.limit }}"
+          runbook: docs/operate/alerts.md#distloglimitnear
       - alert: DistlogJournalFull
         expr: >-
           distlog_journal_size_bytes / distlog_journal_max_size_bytes > 0.95
@@ -280,14 +339,25 @@ groups:
           summary: "the journal of {{ $labels.instance }} is at its limit"
           runbook: docs/operate/alerts.md#distlogjournalfull
       - alert: DistlogCertificateExpires
+        # Nodes before 0.10.0 report no time for the warning.
         expr: >-
-          distlog_certificate_expiry_timestamp_seconds - time() < 14 * 86400 or distlog_certificate_authority_expiry_timestamp_seconds - time() < 14 * 86400
+          (distlog_certificate_expiry_timestamp_seconds - time() < 14 * 86400 or distlog_certificate_authority_expiry_timestamp_seconds - time() < 14 * 86400) unless distlog_certificate_warning_timestamp_seconds > time()
         for: 0m
         labels:
           severity: warning
         annotations:
           summary: "the certificate of {{ $labels.instance }}, or of an authority that it trusts, expires soon"
           runbook: docs/operate/alerts.md#distlogcertificateexpires
+      - alert: DistlogCertificateExpired
+        # Prometheus cannot scrape a node with an expired certificate, so this looks back.
+        expr: >-
+          max by (job, namespace, release, shard, instance) (last_over_time(distlog_certificate_expiry_timestamp_seconds[7d])) < time() and on (job, namespace, release, instance) up
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} has expired, so new connections fail"
+          runbook: docs/operate/alerts.md#distlogcertificateexpired
       - alert: DistlogLoggedErrors
         expr: >-
           sum by (job, namespace, release, instance) (increase(distlog_log_messages_total{level=~"error|critical"}[10m])) > 0

@@ -77,6 +77,7 @@ from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.registry import SchemaRegistry
 from distlog.cluster.shards.controller_facts import ControllerFacts
 from distlog.cluster.shards.gate import ShardGate
+from distlog.cluster.shards.group_losses import GroupLosses
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.shards.transactions import ShardTransactions
@@ -176,6 +177,7 @@ class ReplicatedLog:
         self.users = ReplicatedUsers(writes.execute, reads.confirm)
         self.quotas = ReplicatedQuotas()
         self.groups, self.transactions = self._make_coordinators()
+        self.group_losses = GroupLosses(self.clock, links, is_data_shard=self.shards.is_data_shard)
         self.shard_transactions = ShardTransactions(
             attachment, writes, self.shards, self.transactions
         )
@@ -307,6 +309,7 @@ class ReplicatedLog:
         self.users.attach(replica.state_machine)
         self.quotas.attach(replica.state_machine)
         self.groups.attach(replica.state_machine, replica.random, replica.tick_interval_s)
+        self.group_losses.attach(replica.state_machine)
         self.shards.attach()
 
     def detach(self, why: str) -> None:
@@ -343,6 +346,7 @@ class ReplicatedLog:
         self.queues.abandon()
         self._trimmer.stop()
         self._finished_trimmer.stop()
+        self.group_losses.stop()
         self.compactor.stop()
         self.archiver.stop()
         self.moves.stop()
@@ -369,6 +373,7 @@ class ReplicatedLog:
         self.shards.tick()
         may_delete = self.is_leader and self.shards.own.deletes_records
         self._trimmer.tick(self._attachment.state, is_leader=may_delete)
+        self.group_losses.tick(is_leader=may_delete)
         self.read_replicas.tick(self._attachment.replica.raft)
         if self._staleness.tick(self._attachment.replica.raft, self.clock.monotonic()):
             self.policy.set_stale(self._staleness.is_stale)

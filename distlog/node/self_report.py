@@ -10,6 +10,7 @@ from distlog.base.runtime import Clock
 from distlog.errors import DistlogError
 from distlog.node.config import ServeConfig
 from distlog.node.console_port import is_easier_by_default
+from distlog.node.limit_fills import limit_fills
 from distlog.node.logs import LogMemory
 from distlog.node.mirror_times import mirror_problems
 from distlog.node.node import Node
@@ -81,6 +82,9 @@ class Vitals:
             own_s, authority_s = self.credentials.expires_at_s
             vitals.certificate_expires_ms = int(own_s * 1000)
             vitals.authority_expires_ms = int(authority_s * 1000)
+            own_s, authority_s = self.credentials.warns_at_s
+            vitals.certificate_warns_ms = int(own_s * 1000)
+            vitals.authority_warns_ms = int(authority_s * 1000)
         tokens = self.gate.tokens
         if tokens is not None:
             vitals.oidc_settings = str(tokens.settings)
@@ -101,4 +105,6 @@ class Vitals:
             open_rows = state.transactions.open_rows()
             began_ms = min((row.began_ms for row in open_rows), default=now_ms)
             vitals.transaction_age_ms = max(0, now_ms - began_ms)
+            if log.is_leader:
+                vitals.limit_fills.update(limit_fills(state, now_ms))
         return vitals

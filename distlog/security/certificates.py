@@ -32,6 +32,9 @@ PEER_CA = "--tls-peer-ca"
 SERVER = ExtendedKeyUsageOID.SERVER_AUTH
 CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
 CHAIN_LENGTH_MAX = 10
+# A certificate expires soon in this last share of its life, but at most WARNING_S ahead.
+WARNING_SHARE = 0.25
+WARNING_S = 14 * 86400.0
 # The curves of OpenSSL that BoringSSL, the library in gRPC, accepts by default.
 CURVES = ("secp256r1", "secp384r1")
 # The errors that damaged content causes.  The library may raise them only when it reads that part.
@@ -81,6 +84,9 @@ class CertificateSet:
     # When the chain expires, and when the first authority expires, in seconds since the epoch.
     expires_at_s: float
     authorities_expire_at_s: float
+    # From these times on, a certificate of the chain or an authority *expires soon*.
+    warns_at_s: float
+    authorities_warn_at_s: float
     # When the same files would next give another set, because an authority expires or becomes
     # valid.
     changes_at_s: float
@@ -139,6 +145,8 @@ def _read_identity(
         names=names_of(chain[0]) if chain else (),
         expires_at_s=min((_end_s(each) for each in chain), default=float("inf")),
         authorities_expire_at_s=min(_end_s(each) for each in trusted),
+        warns_at_s=min(map(_warning_s, chain), default=float("inf")),
+        authorities_warn_at_s=min(map(_warning_s, trusted)),
         changes_at_s=min(
             moment for each in found for moment in (_begin_s(each), _end_s(each)) if moment > now_s
         ),
@@ -373,6 +381,11 @@ def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> b
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
         return False
     return True
+
+
+def _warning_s(certificate: x509.Certificate) -> float:
+    life_s = _end_s(certificate) - _begin_s(certificate)
+    return _end_s(certificate) - min(WARNING_SHARE * life_s, WARNING_S)
 
 
 def _begin_s(certificate: x509.Certificate) -> float:

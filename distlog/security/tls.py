@@ -40,8 +40,7 @@ POLL_INTERVAL_S = 2.0
 # Time until invalid files are read again: a certificate may become valid later, or a disk may come
 # back.
 RETRY_INTERVAL_S = 60.0
-# The log warns this long before a certificate expires, and repeats the warning at this interval.
-WARNING_S = 14 * 86400.0
+# The log repeats its warning about a certificate that expires soon at this interval.
 WARNING_INTERVAL_S = 86400.0
 # The ciphers of TLS 1.2 for Kafka clients: only those with forward secrecy and authenticated
 # encryption, as in TLS 1.3.
@@ -168,11 +167,18 @@ class Credentials:
         """Warn once a day about a certificate that expires soon, or has expired."""
         identity = self.identity
         now_s = self._now_s()
-        end_s = min(identity.expires_at_s, identity.authorities_expire_at_s)
-        if end_s - now_s >= WARNING_S or not self._throttle.allows(now_s):
-            return
         authorities = " or ".join(filter(None, (self._paths.ca, self._paths.peer_ca)))
-        which = self._paths.cert if end_s == identity.expires_at_s else authorities
+        files = (
+            (identity.warns_at_s, identity.expires_at_s, self._paths.cert),
+            (identity.authorities_warn_at_s, identity.authorities_expire_at_s, authorities),
+        )
+        due = [(end_s, path) for warns_at_s, end_s, path in files if now_s > warns_at_s]
+        if not due:
+            return
+        end_s, which = min(due, key=lambda file: file[0])
+        # A short certificate may expire within a day of its warning.
+        if not self._throttle.allows(now_s, "expired" if end_s <= now_s else None):
+            return
         if end_s <= now_s:
             logger.error(
                 "a certificate has expired, and every new connection is refused: replace it "
@@ -198,6 +204,11 @@ class Credentials:
     def expires_at_s(self) -> tuple[float, float]:
         """Return when the certificate and the first authority expire, in seconds of Unix time."""
         return self.identity.expires_at_s, self.identity.authorities_expire_at_s
+
+    @property
+    def warns_at_s(self) -> tuple[float, float]:
+        """Return from when on the certificate, and any authority, expires soon."""
+        return self.identity.warns_at_s, self.identity.authorities_warn_at_s
 
     @property
     def renewal_counts(self) -> dict[str, int]:

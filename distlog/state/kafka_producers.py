@@ -41,6 +41,7 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.entry import KAFKA_SEQUENCE_COUNT, ProducerStamp
+from distlog.state.recent_rows import used_since
 from distlog.state.window_rows import KEY, WindowRows, last_used_ms
 
 # How many batches a window remembers.
@@ -130,6 +131,10 @@ class KafkaProducerTable:
 
     def __len__(self) -> int:
         return len(self._rows)
+
+    def share_used_since(self, since_ms: int) -> float:
+        """Return the share of the limit that the recently used windows take."""
+        return len(used_since(self._rows.newest_first(), last_used_ms, since_ms)) / self.count_max
 
     def capture(self) -> list[bytes]:
         """Return a snapshot of the immutable rows, the least recently used first."""

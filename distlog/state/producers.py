@@ -31,6 +31,7 @@ from distlog.state.entry import ProducerStamp
 from distlog.state.kafka_producers import LIMITS as KAFKA_LIMITS
 from distlog.state.kafka_producers import ROW_MARK as KAFKA_ROW_MARK
 from distlog.state.kafka_producers import ROW_SIZE as KAFKA_ROW_SIZE
+from distlog.state.recent_rows import used_since
 
 # How many sequences a window remembers.
 # This limits a producer's in-flight requests: a client that lost 16 responses can retry all 16.
@@ -119,6 +120,12 @@ class ProducerTable:
 
     def __contains__(self, producer_id: int) -> bool:
         return producer_id in self._rows
+
+    def share_used_since(self, since_ms: int) -> float:
+        """Return the share of the limit of producers, or of their windows, that recent ones use."""
+        rows = used_since(reversed(self._rows.values()), _last_used_ms, since_ms)
+        window_count = (sum(map(len, rows)) - HEAD.size * len(rows)) // (U64.size + WINDOW.size)
+        return max(len(rows) / self.count_max, window_count / self._limits.window_count_max)
 
     def capture(self) -> list[bytes]:
         """Return a snapshot of the immutable rows, the least recently used first."""

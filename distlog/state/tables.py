@@ -65,6 +65,15 @@ class Run:
     size: int = 0
 
 
+class Trim(NamedTuple):
+    """A move of a partition's start."""
+
+    old_start_offset: int
+    # One past the last deleted offset that was not aborted; 0 if there is none.
+    records_end: int
+    start_offset: int
+
+
 class State:
     """All replicated tables.  Only the commands that `StateMachine` applies change them."""
 
@@ -95,6 +104,8 @@ class State:
         self.quotas = QuotaTable()
         self.quotas_changed: Listeners[[]] = Listeners()
         self.topic_deleted: Listeners[[Topic]] = Listeners()
+        # Called with the id of a partition whose start has moved.
+        self.trimmed: Listeners[[int, Trim]] = Listeners()
         # The cluster level, which determines the parts of the format that members may write.
         # Raising it notifies `level_raised`.
         self.level = FIRST_LEVEL
@@ -217,7 +228,13 @@ class State:
 
     def trim(self, partition: Partition, start_offset: int) -> None:
         """Drop a partition's records before an offset, and the aborted ranges among them."""
+        old_start_offset = partition.start_offset
         self.topic_table.trim(partition, start_offset, self.last_applied_index)
+        if partition.start_offset > old_start_offset:
+            aborted = self.transactions.partitions.aborted(partition.partition_id)
+            end = aborted.run_start(start_offset) if aborted else start_offset
+            trim = Trim(old_start_offset, end if end > old_start_offset else 0, start_offset)
+            self.trimmed.notify(partition.partition_id, trim)
         self.transactions.partitions.trimmed(partition.partition_id, partition.uncleaned_offset)
 
     def delete_topic(self, topic: Topic) -> None:

@@ -77,6 +77,12 @@ class WindowRows:
             self._merge_inserted()
         return next(islice(self._rows.values(), place, None), None)
 
+    def newest_first(self) -> Iterator[bytes]:
+        """Return the rows in reverse order.  Change nothing while the iterator is in use."""
+        if self._inserted:
+            self._merge_inserted()
+        return reversed(self._rows.values())
+
     def _merge_inserted(self) -> None:
         """Move the inserted rows to their places.  Python code runs only for those rows."""
         keys = list(self._rows)

@@ -1,7 +1,7 @@
 """Find what is wrong with a running cluster, and print the remedies.
 
 Checks the nodes, their addresses, clocks, disks, certificates and versions, the number of voters,
-stuck groups and transactions, mirror topics, and moves of partitions, in all shards.
+limits, stuck groups and transactions, lost records, mirror topics, and moves, in all shards.
 Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
 """
 
@@ -109,6 +109,7 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
     from distlog.client.transport.address_book import Advertiser
     from distlog.server.common.findings import (
         Survey,
+        earlier_losses,
         examine,
         examine_shard,
         missing_key,
@@ -164,6 +165,8 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
         return [*keyless, *examine_shard(routing.shard, survey, problems)]
     leader = nodes.get(survey.status.leader_id)
     groups, queues = await groups_and_queues(leader)
+    if remark := earlier_losses(groups.groups):
+        print_remark(remark)
     of_shards = await examine_metadata(leader)
     return [*keyless, *of_shards, *examine(survey, problems, groups.groups, queues.queues)]
 

@@ -10,11 +10,14 @@ import asyncio
 import logging
 
 from distlog.errors import (
+    DescriptorsExhausted,
     DistlogError,
     LoginExpired,
     NoLeader,
     OutcomeUnknown,
+    Overloaded,
     ShardUnavailable,
+    StorageFull,
     TokenKeyMissing,
     Unreachable,
 )
@@ -70,6 +73,12 @@ class Waiting:
                 "are down, or check `distlog cluster status` problem=%s%s",
                 error.problem,
                 self._hint,
+            )
+        elif isinstance(error, Overloaded | StorageFull | DescriptorsExhausted):
+            logger.warning(
+                "calls wait, because a node has answered that it is full or overloaded: run "
+                "`distlog doctor`, or send less problem=%s",
+                error,
             )
         else:
             logger.warning(

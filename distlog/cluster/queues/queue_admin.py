@@ -73,7 +73,7 @@ class PartitionView:
     delayed_count: int
     # The dead letters that were not sent back.  Some of them may have been trimmed.
     dead_count: int
-    # How long the oldest waiting or locked record has been due; 0 if there is none.
+    # How long the oldest waiting or locked record has been due; 0 without one, and in a mirror.
     oldest_age_ms: int
     # The waiting records that are behind an earlier record of their key.  Older shards omit it.
     blocked_count: int = 0
@@ -344,7 +344,7 @@ class QueueAdmin:
         now_ms = self._clock.wall_ms()
         fresh = range(max(position.cursor, start), end)
         unread = self._coordinator.unread_delays.delays_in(position, range(start, end), now_ms)
-        due_count = len(fresh) - unread.pending_count
+        due_count = len(fresh) - unread.pending_count - unread.gap_count
         delayed_count = unread.pending_count
         # A record with a delivery time has been due since that time, any other since its append.
         due_since_ms = min(now_ms, unread.earliest_ms or now_ms)
@@ -364,6 +364,9 @@ class QueueAdmin:
         if undelayed_offsets:
             written_ms = appended_ms(partition, min(undelayed_offsets)) or now_ms
             due_since_ms = min(due_since_ms, written_ms)
+        if partition.topic.settings.mirror_source:
+            # The jobs of a mirror topic are due at the source.
+            due_since_ms = now_ms
         locked_count = 0 if dispatcher is None else len(dispatcher.locks)
         waiting_count = max(0, due_count - locked_count)
         lines = None if dispatcher is None else dispatcher.lines

@@ -195,6 +195,9 @@ class Settling:
             return future
 
     def report_loss(self, queue: str, partition: Partition, count: int) -> None:
+        if partition.topic.settings.mirror_source:
+            # The workers of a mirror topic's queue run at the source, whose trims it follows.
+            return
         self.counts["lost"] += count
         if self._throttle.allows(self._clock.monotonic(), "lost"):
             logger.warning(

@@ -1,8 +1,8 @@
-"""Finds the delayed jobs that no worker has reached, so that they do not count as waiting.
+"""Finds the delayed jobs and the gaps that no worker has reached: they do not count as waiting.
 
 A queue learns the time of a job when a worker reaches that job.  Without this module, one reminder
-for next week would make an autoscaler start a worker.  The findings serve only for counts and
-for the list of jobs.
+for next week, or one aborted transaction, would make an autoscaler start a worker.  The findings
+serve only for counts and for the list of jobs.
 
 A record is *unread* if it is beyond the cursor, or has a new row.  The cursor passes such records
 when a later job is settled or cancelled first.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -26,6 +26,7 @@ from distlog.cluster.reads.status import Consistency
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.errors import DistlogError
 from distlog.records.delays import DELAY_HEADER, due_ms_of
+from distlog.records.kafka.reading import gaps_in
 from distlog.state.queues.rows import are_new
 from distlog.state.queues.table import Position
 from distlog.state.topics import Partition
@@ -48,15 +49,28 @@ class Unread(NamedTuple):
     # One past the last record that the queue may deliver.
     end: int
     reads_committed: bool
+    has_delays: bool
 
 
 @dataclass(slots=True)
 class Findings:
+    # The queue's `reads_committed` and `has_delays`, on which the findings depend.
+    settings: tuple[bool, bool] = (False, False)
     # The records before this offset were searched.
     end: int = 0
     # The offsets of the delayed jobs in ascending order, and the due time of each.
     offsets: array[int] = field(default_factory=lambda: array("q"))
     times_ms: array[int] = field(default_factory=lambda: array("q"))
+    # The first and the end offsets of the ranges without a record, in ascending order.
+    gap_firsts: array[int] = field(default_factory=lambda: array("q"))
+    gap_ends: array[int] = field(default_factory=lambda: array("q"))
+
+    def add_gap(self, first: int, end: int) -> None:
+        if self.gap_ends and self.gap_ends[-1] == first:
+            self.gap_ends[-1] = end
+        else:
+            self.gap_firsts.append(first)
+            self.gap_ends.append(end)
 
 
 class Delays(NamedTuple):
@@ -68,6 +82,8 @@ class Delays(NamedTuple):
     earliest_ms: int | None
     # The first unread offset that has no delay; None if there is none.
     undelayed_offset: int | None
+    # How many unread offsets have no record.
+    gap_count: int = 0
 
 
 class UnreadDelays:
@@ -77,16 +93,19 @@ class UnreadDelays:
         self._reads = reads
         self._worker = worker
         self._found: dict[Position, Findings] = {}
-        # The number of all jobs in `_found`.
+        # The number of all jobs and gaps in `_found`.
         self._count = 0
 
     def delays_in(self, position: Position, within: range, now_ms: int) -> Delays:
         """Describe the delayed jobs that were found so far."""
         findings = self._found.get(position)
-        if findings is None or not findings.offsets:
+        if findings is None or not (findings.offsets or findings.gap_ends):
             first = _first_unread(position, within.start)
             return Delays(0, None, first if first in within else None)
         firsts, ends = _unread_ranges(position, within)
+        unread_count = int((ends - firsts).sum())
+        if findings.gap_ends:
+            firsts, ends = _without_gaps(firsts, ends, findings)
         offsets = np.array(findings.offsets)
         is_unread = _are_inside(offsets, firsts, ends)
         times_ms = np.array(findings.times_ms)[is_unread]
@@ -94,7 +113,11 @@ class UnreadDelays:
             pending_count=int((times_ms > now_ms).sum()),
             earliest_ms=int(times_ms.min()) if len(times_ms) else None,
             undelayed_offset=_first_missing(offsets[is_unread], firsts, ends),
+            gap_count=unread_count - int((ends - firsts).sum()),
         )
+
+    def has_gaps(self, position: Position) -> bool:
+        return position in self._found and bool(self._found[position].gap_ends)
 
     def pending_offsets(
         self, position: Position, within: range, now_ms: int, count: int
@@ -121,16 +144,22 @@ class UnreadDelays:
 
     def keep_only(self, places: Sequence[Unread]) -> None:
         """Forget the other positions, and the jobs that workers have reached."""
-        kept = {each.position for each in places}
-        self._found = {key: each for key, each in self._found.items() if key in kept}
+        kept = {each.position: (each.reads_committed, each.has_delays) for each in places}
+        self._found = {
+            key: each for key, each in self._found.items() if kept.get(key) == each.settings
+        }
         for position, findings in self._found.items():
+            if findings.gap_ends:
+                passed_count = bisect_right(findings.gap_ends, position.first_unfinished)
+                del findings.gap_firsts[:passed_count]
+                del findings.gap_ends[:passed_count]
             if passed_count := bisect_left(findings.offsets, position.cursor):
                 ranges = _unread_ranges(position, range(findings.offsets[0], position.cursor))
                 is_unread = _are_inside(np.array(findings.offsets[:passed_count]), *ranges)
                 for column in findings.offsets, findings.times_ms:
                     left = np.array(column[:passed_count])[is_unread]
                     column[:passed_count] = array("q", left.tobytes())
-        self._count = sum(len(each.offsets) for each in self._found.values())
+        self._count = sum(len(each.offsets) + len(each.gap_ends) for each in self._found.values())
 
     async def search(self, places: Sequence[Unread]) -> None:
         """Search some more of the unread records.  Small backlogs come first."""
@@ -144,9 +173,13 @@ class UnreadDelays:
                     read_count += 1
                     await self._read(place)
 
+    def _findings(self, place: Unread) -> Findings:
+        settings = place.reads_committed, place.has_delays
+        return self._found.setdefault(place.position, Findings(settings))
+
     def _next_offset(self, place: Unread) -> int:
         partition = place.partition
-        findings = self._found.setdefault(place.position, Findings())
+        findings = self._findings(place)
         # Counts are not worth a download from the object store.
         local_offset = max(partition.start_offset, partition.log.start_offset)
         findings.end = _first_unread(place.position, max(findings.end, local_offset))
@@ -162,15 +195,24 @@ class UnreadDelays:
             uncommitted=not place.reads_committed,
             waits=False,
         )
-        delayed = [each for each in batches if DELAY_HEADER in bytes(each.frames)]
+        delayed = [
+            each for each in batches if place.has_delays and DELAY_HEADER in bytes(each.frames)
+        ]
         jobs = await self._worker.submit(_delayed_jobs, delayed, first) if delayed else []
-        findings = self._found.setdefault(place.position, Findings())
+        findings = self._findings(place)
         for offset, due_ms in jobs:
             # Another search may have read the same records meanwhile.
             if offset >= findings.end:
                 findings.offsets.append(offset)
                 findings.times_ms.append(due_ms)
                 self._count += 1
+        for batch in batches:
+            with batch.guard():
+                for gap_first, gap_end in gaps_in(batch):
+                    if gap_end > findings.end:
+                        findings.add_gap(max(gap_first, findings.end), gap_end)
+                        findings.end = gap_end
+                        self._count += 1
         findings.end = max(findings.end, batches[-1].next_offset)
 
 
@@ -191,6 +233,15 @@ def _unread_ranges(position: Position, within: range) -> tuple[Offsets, Offsets]
     firsts = np.append(rows["first"].astype(np.int64), position.cursor)
     ends = np.append(rows["end"].astype(np.int64), within.stop)
     return firsts.clip(within.start, within.stop), ends.clip(within.start, within.stop)
+
+
+def _without_gaps(firsts: Offsets, ends: Offsets, findings: Findings) -> tuple[Offsets, Offsets]:
+    """Return the parts of the sorted ranges that lie outside the gaps."""
+    gaps = np.array(findings.gap_firsts), np.array(findings.gap_ends)
+    bounds = np.unique(np.concatenate((firsts, ends, *gaps)))
+    lows = bounds[:-1]
+    is_kept = _are_inside(lows, firsts, ends) & ~_are_inside(lows, *gaps)
+    return lows[is_kept], bounds[1:][is_kept]
 
 
 def _are_inside(offsets: Offsets, firsts: Offsets, ends: Offsets) -> npt.NDArray[np.bool_]:

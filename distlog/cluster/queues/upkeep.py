@@ -127,16 +127,21 @@ class QueueUpkeep:
         await self._unread_delays.search(places)
 
     def unread_of(self, queue: RunningQueue) -> list[Unread]:
-        """Return the partitions in which a queue may have delayed jobs that it has not read."""
-        if not queue.settings.has_delays:
-            return []
+        """Return the partitions in which a queue may have unread delayed jobs or aborted ones."""
+        state = self._attachment.state
+        reads_committed = queue.settings.reads_committed
+        has_delays = queue.settings.has_delays
         places = []
         for partition_id, position in queue.stored.positions.items():
-            partition = self._attachment.state.partition_by_id(partition_id)
+            has_aborts = reads_committed and state.transactions.partitions.aborted(partition_id)
+            # A trim drops its aborted ranges, but the sweep still needs their gaps.
+            if not (has_delays or has_aborts or self._unread_delays.has_gaps(position)):
+                continue
+            partition = state.partition_by_id(partition_id)
             if partition is not None and position.first_unfinished < (
                 end := self._running.readable_end(queue, partition)
             ):
-                places.append(Unread(partition, position, end, queue.settings.reads_committed))
+                places.append(Unread(partition, position, end, reads_committed, has_delays))
         return places
 
     async def _sweep(self) -> None:
@@ -173,8 +178,10 @@ class QueueUpkeep:
             return False
         rows = list(islice(position.unfinished(0, partition.start_offset), SWEPT_ROW_COUNT_MAX))
         gone = Row(0, rows[-1].end, status=Status.FINISHED)
+        gap_count = self._unread_delays.delays_in(position, range(gone.end), 0).gap_count
         await asyncio.shield(self._settling.propose_rows(name, partition, position.version, [gone]))
-        self._settling.report_loss(name, partition, sum(each.job_count for each in rows))
+        if lost_count := sum(each.job_count for each in rows) - gap_count:
+            self._settling.report_loss(name, partition, lost_count)
         queue = self._running.by_name.get(name)
         if queue is not None and (dispatcher := queue.current_dispatcher(partition_id)):
             self._settling.offer_next(dispatcher, [gone])

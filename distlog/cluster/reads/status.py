@@ -258,6 +258,8 @@ class MemberStatus:
     # Why the snapshot transfer to the member makes no progress, or "".  A node knows this of
     # itself, and of the members that try to copy from it.
     copy_stall: str = ""
+    # How often in a row the reporting node has lost its connection to the member (drops.py).
+    drop_count: int = 0
 
 
 class KnownNode(NamedTuple):
@@ -444,6 +446,7 @@ def _member(
         journal_wait_ms=disk_times.journal_wait_ms,
         data_wait_ms=disk_times.data_wait_ms,
         storage_cause=cause,
+        drop_count=replica.drops.recent_count(node_id),
     )
 
 

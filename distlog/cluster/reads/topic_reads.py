@@ -32,6 +32,7 @@ from distlog.cluster.reads.status import (
     described_pages,
 )
 from distlog.cluster.reads.tails import Tails
+from distlog.cluster.reads.waiting_records import WaitingRecords
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S, Attachment, not_found
 from distlog.cluster.replica.commit_notifier import AWAIT_TIMEOUT_S
 from distlog.cluster.replica.isolation import CUT_OFF, Isolation
@@ -42,7 +43,6 @@ from distlog.errors import (
     ShuttingDown,
     TopicNotFound,
 )
-from distlog.records.kafka.reading import has_records
 from distlog.records.partitions import TopicPartition
 from distlog.state.machine import DEFAULT_TOPIC
 from distlog.state.settings import (
@@ -53,9 +53,6 @@ from distlog.state.settings import (
 from distlog.state.topics import Partition
 from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.log import StoredBatch
-
-# The search for a waiting record reads this many bytes of a partition.
-WAITING_READ_SIZE = 4 << 10
 
 
 class TopicReads:
@@ -86,6 +83,7 @@ class TopicReads:
         )
         self.offset_for_time = searches.offset_for_time
         self.latest_record = searches.latest_record
+        self._waiting = WaitingRecords(partial(self._read, uncommitted=False))
 
     async def confirm(self) -> None:
         """Wait until this node has applied all writes acknowledged before the call.
@@ -237,14 +235,13 @@ class TopicReads:
         state = self._attachment.state
         return state.kafka_producers.find(producer_id, log_ids, state.now_ms)
 
-    def committed_ms(self, group: str, name: TopicPartition) -> int | None:
-        """Return when a group last committed in a partition; None if it never did.
-
-        Raises TopicNotFound.
-        """
-        return self._attachment.state.groups.committed_ms(
-            group, self.topic_id(name.topic), name.partition
-        )
+    def advanced_ms(self, group: str, name: TopicPartition) -> int | None:
+        """Return when a group's offset in a partition last changed; None if it has none."""
+        state = self._attachment.state
+        topic = state.topic_by_name(name.topic)
+        if topic is None:
+            return None
+        return state.groups.advanced_ms(group, topic.topic_id, name.partition)
 
     def topic_name(self, topic_id: int) -> str | None:
         """Return the name of the topic with this id, as this node has applied it, or None."""
@@ -368,19 +365,9 @@ class TopicReads:
         return batches
 
     async def waiting_since_ms(self, name: TopicPartition, offset: int) -> int | None:
-        """Return when the next committed record from `offset` on was appended, if one is near.
-
-        Raises the errors of `read`.
-        """
-        if offset < self.extent(name).remote_end:
-            # Records in the object store are not worth a download: they have waited for long.
-            return 0
-        local = Consistency.LOCAL
-        for batch in await self.read(name, offset, size_max=WAITING_READ_SIZE, consistency=local):
-            with batch.guard():
-                if has_records(batch, offset):
-                    return batch.timestamp_ms
-        return None
+        """As `WaitingRecords.since_ms`."""
+        partition = self._attachment.partition(name)
+        return await self._waiting.since_ms(partition, offset, self._end(partition, False))
 
     async def aborted(self, partition: Partition, first: int, end: int) -> Aborted:
         """Return the aborted ranges between two offsets below the stable offset.

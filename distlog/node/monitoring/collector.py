@@ -25,7 +25,6 @@ from distlog.base.levels import HIGHEST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import SpanCounts
 from distlog.base.version import __version__
-from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
 from distlog.cluster.coordinators.group_progress import PartitionProgress
 from distlog.cluster.coordinators.transaction_coordinator import TransactionCoordinator
 from distlog.cluster.discovery.view import Liveness
@@ -33,11 +32,13 @@ from distlog.cluster.reads.status import STATES
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, GroupNotFound
+from distlog.node.limit_fills import limit_fills
 from distlog.node.logs import LogMemory
 from distlog.node.mirror_times import synced_times_ms
 from distlog.node.monitoring import metrics
-from distlog.node.monitoring.labels import Candidate, labelled
-from distlog.node.monitoring.shard_lags import ShardLags
+from distlog.node.monitoring.group_troubles import GroupTroubles, Page
+from distlog.node.monitoring.labels import OTHERS, Candidate, labelled
+from distlog.node.monitoring.shard_lags import ShardLags, lags_of
 from distlog.node.node import Node
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.quotas import Meters
@@ -61,8 +62,6 @@ if TYPE_CHECKING:
 TOPIC_COUNT_MAX = 100
 # How many of the other topics to read per request.
 REFRESH_COUNT = 250
-# The label for all other topics together.  It is not a valid topic name.
-OTHERS = "*"
 PEER_COUNTED = {"bytes_sent", "bytes_received", "frames_sent", "frames_received"}
 
 Labels = tuple[str, ...]
@@ -103,6 +102,8 @@ class CertificateState(Protocol):
 
     @property
     def expires_at_s(self) -> tuple[float, float]: ...
+    @property
+    def warns_at_s(self) -> tuple[float, float]: ...
     @property
     def renewal_counts(self) -> Mapping[str, int]: ...
 
@@ -203,7 +204,7 @@ class NodeCollector(Collector):
     def __init__(self, sources: MetricSources) -> None:
         self._sources = sources
         self._topics = TopicTotals()
-        self._groups = GroupTotals()
+        self._groups = GroupTotals(sources.node.replicated_log)
         self._queues = QueueTotals()
         self._shard_lags = ShardLags(sources.node.replicated_log)
 
@@ -225,11 +226,12 @@ class NodeCollector(Collector):
         replica = self._sources.node.replicated_log.attached
         if replica is not None:
             _records(samples, replica.state_machine)
+            _limits(samples, self._sources.node.replicated_log, replica.state_machine)
             self._topics.put(samples, list(replica.state_machine.topics()))
             if shards.is_data_shard:
                 _lags(samples, self._shard_lags.scrape())
             else:
-                self._groups.put(samples, self._sources.node.replicated_log)
+                self._groups.put(samples)
             if shards.is_sharded:
                 _shards(samples, self._sources.node.replicated_log, replica)
             self._queues.put(samples, self._sources.node.replicated_log)
@@ -286,6 +288,7 @@ def _security(samples: MetricSamples, security: SecurityCounters) -> None:
         own_s, authorities_s = certificates.expires_at_s
         samples.put("certificate_expiry_timestamp_seconds", own_s)
         samples.put("certificate_authority_expiry_timestamp_seconds", authorities_s)
+        samples.put("certificate_warning_timestamp_seconds", min(certificates.warns_at_s))
         for outcome, count in certificates.renewal_counts.items():
             samples.put("certificate_renewals_total", count, outcome)
     for port, handshakes in security.handshakes.items():
@@ -398,6 +401,12 @@ def _records(samples: MetricSamples, state_machine: StateMachine) -> None:
     samples.put("kafka_producer_windows_max", state_machine.kafka_producers.count_max)
 
 
+def _limits(samples: MetricSamples, log: ReplicatedLog, state_machine: StateMachine) -> None:
+    if log.is_leader:
+        for limit, share in limit_fills(state_machine, log.clock.wall_ms()).items():
+            samples.put("limit_fill_ratio", share, limit)
+
+
 def _transactions(samples: MetricSamples, transactions: TransactionCoordinator) -> None:
     table = transactions.table
     oldest = next(iter(table.open_rows()), None)
@@ -502,6 +511,7 @@ def _consensus(samples: MetricSamples, node: Node, replica: Replica) -> None:
         if member == own:
             continue
         samples.put("member_connected", member in raft.replicas.reachable, member)
+        samples.put("member_disconnections_total", replica.drops.totals[member], member)
         if member in raft.replicas.levels:
             samples.put("member_level_max", raft.replicas.levels[member], member)
         samples.put("peer_queue_bytes", node.peers.waiting_size(member), member)
@@ -669,7 +679,9 @@ class GroupTotals:
     The totals are collected over several requests, because there may be thousands of groups.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, log: ReplicatedLog) -> None:
+        self._log = log
+        self._troubles = GroupTroubles(log)
         # The groups that this pass has not read yet.
         self._left: list[str] = []
         self._begin()
@@ -683,19 +695,21 @@ class GroupTotals:
         self._member_count = 0
         self._lags: list[Candidate] = []
 
-    def put(self, samples: MetricSamples, log: ReplicatedLog) -> None:
+    def put(self, samples: MetricSamples) -> None:
         """Read some groups, and add the known values of all."""
-        groups = log.groups
+        groups = self._log.groups
         samples.put("group_commits_total", groups.commits.stored_count)
         samples.put("group_rebalances_total", groups.rebalance_count)
         for cause, count in groups.lifetime.deleted_counts.items():
             samples.put("group_deletions_total", count, str(cause))
         try:
-            self._refresh(groups, log.clock.wall_ms())
+            self._refresh()
         except DistlogError:
             # Only the leader knows the groups.
             self._left = []
             self._found = None
+            self._troubles.clear()
+        self._put_troubles(samples)
         if self._found is None:
             return
         states, member_count, lags = self._found
@@ -704,20 +718,33 @@ class GroupTotals:
         samples.put("group_members", member_count)
         _lags(samples, lags)
 
-    def _refresh(self, groups: GroupCoordinator, now_ms: int) -> None:
+    def _put_troubles(self, samples: MetricSamples) -> None:
+        for name, length_ms in self._troubles.stalls_ms.items():
+            samples.put("group_stalled_seconds", length_ms / 1000, name)
+        now_ms = self._log.clock.wall_ms()
+        for name, loss in self._troubles.losses().items():
+            samples.put("group_lost_records", loss.offset_count, name)
+            samples.put("group_loss_age_seconds", loss.age_ms(now_ms) / 1000, name)
+
+    def _refresh(self) -> None:
         if not self._left:
-            self._left = list(groups.names())
+            self._left = list(self._log.groups.names())
             self._begin()
+            self._troubles.begin_pass()
+        page: Page = {}
         offset_count = 0
         for _ in range(min(GROUP_REFRESH_COUNT, len(self._left))):
-            offset_count += self._read_group(groups, self._left.pop())
+            offset_count += self._read_group(self._left.pop(), page)
             if offset_count >= OFFSET_COUNT:
                 break
+        self._troubles.look_at(page)
         if not self._left:
+            now_ms = self._log.clock.wall_ms()
             self._found = self._states, self._member_count, labelled(self._lags, now_ms)
 
-    def _read_group(self, groups: GroupCoordinator, name: str) -> int:
-        """Read a group; return the number of its partitions."""
+    def _read_group(self, name: str, page: Page) -> int:
+        """Read a group, and add it to `page`; return the number of its partitions."""
+        groups = self._log.groups
         try:
             view = groups.describe(name)
         except GroupNotFound:
@@ -725,10 +752,12 @@ class GroupTotals:
         self._states[view.state] += 1
         self._member_count += len(view.members)
         progress = groups.progress(view)
+        page[name] = progress
         own = [each for each in progress if isinstance(each, PartitionProgress)]
         if own or not progress:
-            lag = sum(each.lag for each in own)
-            self._lags.append(Candidate((lag,), name, bool(view.members), groups.used_ms(name)))
+            lag, mirrored = lags_of(self._log, own)
+            used_ms = groups.used_ms(name)
+            self._lags.append(Candidate((lag,), name, bool(view.members), used_ms, mirrored))
         return len(progress)
 
 
@@ -736,6 +765,8 @@ def _lags(samples: MetricSamples, groups: Iterable[Candidate]) -> None:
     for group in groups:
         (lag,) = group.backlog
         samples.put("group_lag_records", lag, group.name)
+        if group.mirrored_lag:
+            samples.put("group_mirrored_lag_records", group.mirrored_lag, group.name)
 
 
 # --- Queues ---------------------------------------------------------------------------------------

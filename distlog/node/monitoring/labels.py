@@ -10,6 +10,8 @@ import heapq
 from collections.abc import Sequence
 from typing import NamedTuple
 
+# The label for all other topics or groups together.  It is not a valid topic name.
+OTHERS = "*"
 # How many groups have their own label.  As many queues have one.
 LABEL_COUNT_MAX = 100
 # This many labels go to the greatest backlogs of recently active groups, with or without members.
@@ -28,6 +30,8 @@ class Candidate(NamedTuple):
     has_members: bool
     # The time of the last activity; 0: unknown.
     active_ms: int
+    # The part of a group's lag that lies in mirror topics.
+    mirrored_lag: int = 0
 
 
 def labelled(candidates: Sequence[Candidate], now_ms: int) -> list[Candidate]:

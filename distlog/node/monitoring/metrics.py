@@ -96,6 +96,11 @@ CHAPTERS = (
                 "When the first trusted authority expires, in seconds since the Unix epoch. "
                 "Absent without TLS.",
             ),
+            _gauge(
+                "certificate_warning_timestamp_seconds",
+                "From when on one of these two expires soon: in the last quarter of its life, and "
+                "at most 14 days ahead.",
+            ),
             _counter(
                 "certificate_renewals",
                 "Changes of the certificate files, by whether the node accepted or refused the "
@@ -317,6 +322,13 @@ CHAPTERS = (
                 "one replaces the oldest, or is refused if that was used within ten minutes.",
             ),
             _gauge("kafka_producer_windows_max", "The limit of kafka_producer_windows."),
+            _gauge(
+                "limit_fill_ratio",
+                "Used share of the limit of `partitions` or `open_transactions`, or of "
+                "`producers`, `kafka_producer_windows` or `transactional_ids` that were used "
+                "within ten minutes. Only the leader reports it.",
+                "limit",
+            ),
         ),
     ),
     MetricGroup(
@@ -333,6 +345,25 @@ CHAPTERS = (
                 "Available records after the committed offsets of a group. Only the leader "
                 "reports it, for 100 groups: first the 25 greatest lags of groups that were "
                 "active within a day, then groups with members, then the most recently active.",
+                "group",
+            ),
+            _gauge("group_mirrored_lag_records", "The part of that lag in mirror topics.", "group"),
+            _gauge(
+                "group_stalled_seconds",
+                "How long a record has waited in a partition where the group's offset has not "
+                "changed. The leader of shard 0 reports it for 100 stalled groups.",
+                "group",
+            ),
+            _gauge(
+                "group_lost_records",
+                "Offsets that were deleted before the group committed them. The leader of shard 0 "
+                "reports them until a day after the group has skipped them: for the 100 newest "
+                "losses, and as `*` for all others.",
+                "group",
+            ),
+            _gauge(
+                "group_loss_age_seconds",
+                "Time since the group has skipped these offsets; 0 until it has.",
                 "group",
             ),
             _counter("group_commits", "Offset commits that this node has proposed as the leader."),
@@ -515,6 +546,7 @@ CHAPTERS = (
             ),
             _gauge("members", "Members of the cluster, by whether they are voters.", "kind"),
             _gauge("member_connected", "Whether this node is connected to the member.", "member"),
+            _counter("member_disconnections", "Lost connections to the member.", "member"),
             _gauge(
                 "cluster_level",
                 "The features that the members may use. It rises with the first use of a new "

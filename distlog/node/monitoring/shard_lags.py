@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Iterable
 
 import msgspec
 
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.coordinators.group_progress import ForeignProgress, progress_in
+from distlog.cluster.coordinators.group_progress import (
+    ForeignProgress,
+    PartitionProgress,
+    progress_in,
+)
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.links import Method, Origin
 from distlog.errors import DistlogError, GroupNotFound, TopicNotFound
@@ -67,7 +72,8 @@ class ShardLags:
             page = await links.call(CONTROLLER, GROUP_OFFSETS, self._next_group, FETCH_TIMEOUT_S)
             for group, offsets in page.by_group.items():
                 has_members, used_ms = page.activity.get(group, (False, 0))
-                self._adding.append(Candidate((self._lag(offsets),), group, has_members, used_ms))
+                lag, mirrored = lags_of(self._log, self._progress(offsets))
+                self._adding.append(Candidate((lag,), group, has_members, used_ms, mirrored))
         except DistlogError:
             # An old lag must not pass for the present one.
             self._end_pass([])
@@ -81,15 +87,15 @@ class ShardLags:
         self._next_group = ""
         self._adding = []
 
-    def _lag(self, offsets: Offsets) -> int:
-        lag = 0
+    def _progress(self, offsets: Offsets) -> list[PartitionProgress]:
+        progress = []
         for partition_id, committed in offsets.items():
             with contextlib.suppress(TopicNotFound):
                 name = self._log.reads.partition_name(partition_id)
                 extent = self._log.reads.extent(name)
                 bounds = extent.start_offset, extent.stable_offset, extent.high_watermark
-                lag += progress_in(name, committed, *bounds).lag
-        return lag
+                progress.append(progress_in(name, committed, *bounds))
+        return progress
 
     async def _answer(self, origin: Origin, first_group: str) -> OffsetsPage:
         groups = self._log.groups
@@ -111,3 +117,15 @@ class ShardLags:
             if name in by_group:
                 activity[name] = bool(view.members), groups.used_ms(name)
         return OffsetsPage(by_group, "", activity)
+
+
+def lags_of(log: ReplicatedLog, progress: Iterable[PartitionProgress]) -> tuple[int, int]:
+    """Return the lag in all these partitions, and in those of mirror topics."""
+    total = 0
+    mirrored = 0
+    for each in progress:
+        if lag := each.lag:
+            total += lag
+            if log.reads.settings(each.topic).mirror_source:
+                mirrored += lag
+    return total, mirrored

@@ -254,6 +254,14 @@ def has_records(stored: StoredRecords, offset: int) -> bool:
     )
 
 
+def gaps_in(stored: StoredRecords) -> Iterator[tuple[int, int]]:
+    """Yield the first and the end offset of each Kafka batch without records."""
+    if stored.attributes & ATTRIBUTE_KAFKA:
+        for first, end, start, _ in kafka_batches(stored):
+            if not _record_count(HEADER.unpack_from(stored.frames, start)):
+                yield first, end
+
+
 def times_of(frames: bytes, start: int) -> tuple[int, int] | None:
     """Return the first and the greatest time in the header of the Kafka batch at `start`.
 

@@ -41,9 +41,49 @@ CLOCK_SKEW_MAX_MS = 2000
 DISK_FREE_MIN = 256 << 20
 DISK_SHARE_MIN = 0.1
 DISK_FREE_AMPLE = 10 << 30
+# For the nodes before 0.10.0, which do not report from when on a certificate expires soon.
 CERTIFICATE_LIFETIME_MIN_MS = 14 * 86_400_000
 LAG_MAX = 10_000
+# A restart drops a connection once, and again if both nodes then dial each other.
+DROP_COUNT_MAX = 3
 GROUP_STALL_MAX_MS = 300_000
+# A loss is a finding for this long after the group has skipped it, as in DistlogGroupLostRecords.
+LOSS_AGE_MAX_MS = 900_000
+# The loss of a group without members is a finding only for this long after it began.  Otherwise one
+# forgotten group would change the doctor's exit code for weeks.
+IDLE_LOSS_AGE_MAX_MS = 86_400_000
+# The characters for the names of the groups with losses that have no finding of their own.
+LOSS_NAMES_LENGTH_MAX = 10_000
+LOSS_REMEDY = (
+    "Start or add consumers, or lengthen the retention. Delete a group that nobody uses with "
+    "`distlog group delete`."
+)
+# As in the alert DistlogLimitNear.
+LIMIT_FILL_MAX = 0.8
+# By the name of a limit: what it counts, and the remedy.
+LIMITS = {
+    "producers": (
+        "producers in use",
+        "At 100%, new producers evict active ones. Reuse clients and producers.",
+    ),
+    "kafka_producer_windows": (
+        "windows of Kafka's producers in use",
+        "At 100%, new producers cannot write. Reuse Kafka producers, and send fewer HTTP requests "
+        "with an idempotency key.",
+    ),
+    "transactional_ids": (
+        "transactional ids in use",
+        "At 100%, new ids evict active ones. Reuse transactional ids.",
+    ),
+    "open_transactions": (
+        "open transactions",
+        "At 100%, no transaction can begin. See `distlog transaction list`.",
+    ),
+    "partitions": (
+        "partitions",
+        "At 100%, no topic can be created. Delete the topics that nobody uses.",
+    ),
+}
 QUEUE_AGE_MAX_MS = 900_000
 QUEUE_FULLNESS_MAX = 0.9
 TRANSACTION_AGE_MAX_MS = 60_000
@@ -76,7 +116,7 @@ SHARD_REMEDIES = {
 class Finding(msgspec.Struct, frozen=True):
     """A problem and its remedy.
 
-    The subject is a node, a group or a queue, or empty for the cluster.
+    The subject is a node, a group, a queue or a limit, or empty for the cluster.
     """
 
     check: str
@@ -226,6 +266,8 @@ def examine(
     if survey.has_leader:
         found += _voters(survey)
         found += _groups(groups)
+        found += _losses(groups)
+        found += _limits(survey.status)
         found += _transactions(survey.status)
         found += _queues(queues)
         found += _mirrors(survey.status)
@@ -332,12 +374,28 @@ def _members(survey: Survey) -> Iterator[Finding]:
     for member in survey.members:
         name = member.node_id
         if not member.connected:
-            state = "runs, but" if name in survey.answers else "is down, or"
-            problem = f"{name} {state} has no connection to {survey.status.node_id}."
-            remedy = f"Start it, and check its peer address {member.peer_address}."
-            if survey.has_leader:
-                remedy += f" If it is gone for good: `distlog cluster remove {name}`."
+            if name in survey.answers:
+                problem = f"{name} runs, but has no connection to {survey.status.node_id}."
+                remedy = (
+                    f"Check the network between them, its peer address {member.peer_address}, and "
+                    "the logs of both."
+                )
+            else:
+                problem = f"{name} is down, or has no connection to {survey.status.node_id}."
+                remedy = f"Start it, and check its peer address {member.peer_address}."
+                if survey.has_leader:
+                    remedy += f" If it is gone for good: `distlog cluster remove {name}`."
             yield Finding("node", "warning" if member.learner else "error", name, problem, remedy)
+        elif member.drop_count > DROP_COUNT_MAX:
+            problem = (
+                f"{name} connects to {survey.status.node_id} and drops again: {member.drop_count} "
+                "times in a row."
+            )
+            remedy = (
+                "Read its log. If it does not restart, check that the packets of "
+                f"{survey.status.node_id} reach it, also large ones."
+            )
+            yield Finding("node", "warning", name, problem, remedy)
         elif member.storage_full and name not in survey.answers:
             # A node that lags refuses to show its status.
             yield _full_disk(survey, name)
@@ -372,7 +430,8 @@ def _failover(survey: Survey, weaknesses: Weaknesses) -> Iterator[Finding]:
             f"{followers[other].peer_address}: see their firewalls, and their logs."
         )
         yield Finding("failover", severity, one, problem, remedy)
-    for name in sorted(weaknesses.leaderless & connected):
+    starved = {name for name, _ in weaknesses.starved}
+    for name in sorted((weaknesses.leaderless | starved) & connected):
         problem = f"{name} is connected, but does not follow the leader {leader}.{effect}"
         remedy = f"Read its log, and check that the packets of {leader} reach it, also large ones."
         yield Finding("failover", severity, name, problem, remedy)
@@ -559,9 +618,11 @@ def _object_store(status: log_pb2.StatusResponse) -> Iterator[Finding]:
 def _certificates(status: log_pb2.StatusResponse) -> Iterator[Finding]:
     name = status.node_id
     vitals = status.vitals
-    for what, flag, expires_ms in (
-        (f"The certificate of {name}", "--tls-cert", vitals.certificate_expires_ms),
-        (f"An authority that {name} trusts", "--tls-ca", vitals.authority_expires_ms),
+    own_ms = vitals.certificate_expires_ms, vitals.certificate_warns_ms
+    authority_ms = vitals.authority_expires_ms, vitals.authority_warns_ms
+    for what, flag, (expires_ms, warns_ms) in (
+        (f"The certificate of {name}", "--tls-cert", own_ms),
+        (f"An authority that {name} trusts", "--tls-ca", authority_ms),
     ):
         left_ms = expires_ms - vitals.time_ms
         remedy = f"Replace the file of `{flag}`. The node reloads it without a restart."
@@ -573,7 +634,7 @@ def _certificates(status: log_pb2.StatusResponse) -> Iterator[Finding]:
                 f"{what} has expired, so new connections fail.",
                 remedy,
             )
-        elif expires_ms and left_ms < CERTIFICATE_LIFETIME_MIN_MS:
+        elif expires_ms and vitals.time_ms > (warns_ms or expires_ms - CERTIFICATE_LIFETIME_MIN_MS):
             yield Finding(
                 "certificate",
                 "warning",
@@ -672,6 +733,46 @@ def _groups(groups: Sequence[log_pb2.GroupSummary]) -> Iterator[Finding]:
         yield Finding("group", "warning", "", f"{more_count:,} more groups do not advance.", remedy)
 
 
+def _losses(groups: Sequence[log_pb2.GroupSummary]) -> Iterator[Finding]:
+    losing = [each for each in groups if each.lost_count and _is_loss_news(each)]
+    losing.sort(key=lambda each: each.first_loss_age_ms)
+    for group in losing[:GROUP_COUNT_MAX]:
+        problem = (
+            f"The group {group.group} has lost {count_text(group.lost_count, 'record')}: a "
+            "retention or a trim deleted them before the group committed them. It has "
+            f"{count_text(group.member_count, 'member')}."
+        )
+        yield Finding("loss", "warning", group.group, problem, LOSS_REMEDY)
+    if names := [each.group for each in losing[GROUP_COUNT_MAX:]]:
+        problem = f"More groups have lost records: {names_text(names, LOSS_NAMES_LENGTH_MAX)}."
+        yield Finding("loss", "warning", "", problem, LOSS_REMEDY)
+
+
+def _is_loss_news(group: log_pb2.GroupSummary) -> bool:
+    if not group.member_count and group.first_loss_age_ms >= IDLE_LOSS_AGE_MAX_MS:
+        return False
+    return group.last_loss_age_ms < LOSS_AGE_MAX_MS
+
+
+def earlier_losses(groups: Sequence[log_pb2.GroupSummary]) -> str:
+    """Name the groups whose losses are too old for a finding; "" if there are none."""
+    names = [each.group for each in groups if each.lost_count and not _is_loss_news(each)]
+    if not names:
+        return ""
+    return (
+        f"these groups have lost records earlier: {names_text(names, LOSS_NAMES_LENGTH_MAX)}; "
+        "delete those that nobody uses with `distlog group delete`"
+    )
+
+
+def _limits(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    for limit, (counted, remedy) in LIMITS.items():
+        share = status.vitals.limit_fills.get(limit, 0.0)
+        if share > LIMIT_FILL_MAX:
+            problem = f"The cluster is at {share:.0%} of its limit of {counted}."
+            yield Finding("limit", "error" if share >= 1 else "warning", limit, problem, remedy)
+
+
 def _queues(queues: Sequence[log_pb2.QueueSummary]) -> Iterator[Finding]:
     found = sorted(
         (each for queue in queues for each in _queue(queue)), key=lambda each: each.severity
@@ -733,7 +834,7 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
         )
         is_full = queue.delay_fullness >= 1
         yield Finding("queue", "error" if is_full else "warning", name, problem, remedy)
-    if queue.is_paused:
+    if queue.is_paused and not queue.is_mirrored:
         problem = f"The queue {name} is paused: {counts}."
         remedy = "Run `distlog queue resume` before a retention deletes these jobs."
         yield Finding("queue", "warning", name, problem, remedy)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from distlog.cluster.coordinators.group_progress import (
     ForeignProgress,
@@ -28,6 +28,11 @@ class ForeignEnds:
         self, progress: Sequence[PartitionProgress | ForeignProgress]
     ) -> tuple[list[PartitionProgress], list[int]]:
         """Return the progress, and the shards that it lacks.  Raises ShardUnavailable."""
+        await self.fetch(progress)
+        return self.known(progress)
+
+    async def fetch(self, progress: Iterable[PartitionProgress | ForeignProgress]) -> None:
+        """Ask for the partitions that are not known yet, with one call for each shard."""
         self._known |= await self._owners.foreign(
             each.partition_id
             for each in progress
@@ -35,6 +40,11 @@ class ForeignEnds:
             and each.partition_id not in self._known
             and each.shard not in self._unavailable
         )
+
+    def known(
+        self, progress: Iterable[PartitionProgress | ForeignProgress]
+    ) -> tuple[list[PartitionProgress], list[int]]:
+        """As `complete`, after `fetch`."""
         completed = []
         lacking = set()
         for each in progress:

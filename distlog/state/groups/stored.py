@@ -254,6 +254,9 @@ class _AppliedGroup:
     offset_count: int = 0
     # The cached result of `subscribed_topics`.
     topics: frozenset[str] | None = None
+    # By topic id and partition: the time of the first commit of an offset that was committed again.
+    # Not replicated.
+    repeated_since_ms: dict[tuple[int, int], int] = field(default_factory=dict)
 
     def subscribed_topics(self) -> frozenset[str]:
         """Return the topics that the members read; none if the members are not consumers."""
@@ -298,6 +301,11 @@ class GroupTable:
         self.deleted: Listeners[[DeletedGroup]] = Listeners()
         # Called with the name of a group after `remove_members`.
         self.members_removed: Listeners[[str]] = Listeners()
+        # Called with the name of a group that is deleted, for any cause.
+        self.dropped: Listeners[[str]] = Listeners()
+        # Called for a commit that changes an offset: with the group, the new offset, the old one,
+        # and the time since which the group was at the old one.
+        self.moved: Listeners[[str, CommittedOffset, int, int]] = Listeners()
         # The room that eviction can make: the number of idle groups and of their offsets, and the
         # size of the unused groups.
         self._idle_count = 0
@@ -398,11 +406,16 @@ class GroupTable:
         found = self._groups.get(name)
         return 0 if found is None else found.used_ms
 
-    def committed_ms(self, name: str, topic_id: int, partition: int) -> int | None:
-        """Return when a group last committed in a partition; None if it never did."""
+    def advanced_ms(self, name: str, topic_id: int, partition: int) -> int | None:
+        """Return when a group's offset in a partition last changed; None if it has none.
+
+        After a restart, this is the time of the last commit that the checkpoint has.
+        """
         found = self._groups.get(name)
         row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
-        return None if row is None else int(TIME.unpack_from(row)[0])
+        if found is None or row is None:
+            return None
+        return found.repeated_since_ms.get((topic_id, partition)) or int(TIME.unpack_from(row)[0])
 
     def expired(self, now_ms: int) -> Iterator[str]:
         """Yield the names of the groups that `expire` would delete at this time."""
@@ -606,10 +619,25 @@ class GroupTable:
             if old is None:
                 self.offset_count += 1
                 found.offset_count += 1
+            else:
+                self._note_commit(found, offset, old, len(prefix))
         self._put_last(found, now_ms)
         if not offsets:
             # The topics were deleted in the meantime, so no row of an offset has this time.
             found.keep_time()
+
+    def _note_commit(
+        self, group: _AppliedGroup, new: CommittedOffset, old_row: bytes, prefix_size: int
+    ) -> None:
+        """Tell an advance from a repeat: Kafka's consumers commit even while they are stuck."""
+        (committed_ms,) = TIME.unpack_from(old_row)
+        _, old_offset, _, _ = OFFSET_HEAD.unpack_from(old_row, prefix_size)
+        place = new.topic_id, new.partition
+        since_ms = group.repeated_since_ms.pop(place, committed_ms)
+        if new.offset == old_offset:
+            group.repeated_since_ms[place] = since_ms
+        else:
+            self.moved.notify(group.stored.name, new, old_offset, since_ms)
 
     def forget(self, name: str, partitions: Sequence[tuple[int, int]]) -> None:
         """Delete a group's offsets in some partitions, each given by topic id and number.
@@ -701,6 +729,8 @@ class GroupTable:
     def _offsets_removed(self, group: _AppliedGroup, rows: Sequence[bytes]) -> None:
         self._count_idle(group, -1)
         group.keep_time()
+        for removed in map(_offset_in, rows if group.repeated_since_ms else ()):
+            group.repeated_since_ms.pop((removed.topic_id, removed.partition), None)
         group.offset_count -= len(rows)
         self.offset_count -= len(rows)
         self.rows_size -= sum(map(len, rows))
@@ -719,6 +749,7 @@ class GroupTable:
         self.offset_count -= group.offset_count
         rows = chain.from_iterable(each.values() for each in group.offsets.values())
         self.rows_size -= len(group.row) + sum(map(len, rows))
+        self.dropped.notify(group.stored.name)
 
 
 def is_group_name(name: str) -> bool:

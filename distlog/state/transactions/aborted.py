@@ -77,6 +77,18 @@ class AbortedRanges:
         # Firsts and ends alternate, so an odd count of bounds up to the offset means "inside".
         return bisect_right(self._bounds.get(producer_id, ()), offset) % 2 == 1
 
+    def run_start(self, end: int) -> int:
+        """Return the lowest offset from which the ranges cover all offsets before `end`.
+
+        A range also spans the batches that other producers have written meanwhile.
+        """
+        start = end
+        for _, first, range_end in sorted(map(ROW.unpack, self.ranges), key=lambda row: -row[2]):
+            if range_end < start:
+                break
+            start = min(start, first)
+        return start
+
 
 class Aborted:
     """All aborted ranges that concern the offsets [first, end) of a partition.

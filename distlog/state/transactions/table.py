@@ -34,6 +34,7 @@ from distlog.errors import (
 from distlog.records.partitions import TopicPartition
 from distlog.state.entry import ProducerStamp
 from distlog.state.groups.stored import NAME, GroupTable
+from distlog.state.recent_rows import used_since
 from distlog.state.results import Done, ProducerOpened, Result, TransactionBegun
 from distlog.state.transaction_commands import (
     NONE,
@@ -161,6 +162,11 @@ class TransactionTable:
     @property
     def open_count(self) -> int:
         return len(self._open)
+
+    def share_used_since(self, since_ms: int) -> float:
+        """Return the share of the limit of ids that the open and the recently used ones take."""
+        idle = used_since(reversed(self._idle.values()), lambda row: _decode(row).used_ms, since_ms)
+        return (len(self._open) + len(idle)) / self.limits.id_count_max
 
     def find(self, transactional_id: str) -> Transaction | None:
         row = self._idle.get(transactional_id)

@@ -55,7 +55,7 @@ async def test_dashboard_and_alerts_cover_both_shards(make_cluster, tmp_path):
 
     async def has_noticed():
         expected = {("NoLeader", "1"), ("NotReady", "1"), ("ShardSilent", "1"), ("NodeDown", None)}
-        return await alerts() == expected
+        return await alerts() == expected | {("TwoVoters", None)}
 
     # monitoring/test_monitoring.py covers the panels for Kafka and for queues.
     missing = [name for name in queries() if not name.startswith(("Kafka:", "Queues:"))]
@@ -69,6 +69,6 @@ async def test_dashboard_and_alerts_cover_both_shards(make_cluster, tmp_path):
         assert ({"kind": "voter"}, 4) in await panel("Members A")
         assert len(await panel("Leader A")) == len(await panel("Term and elections A")) == 2
         # ALERTS also has the alerts that still wait for their delay.
-        assert await alerts() == set()
+        assert await alerts() == {("TwoVoters", None), ("TwoVoters", "1")}
         second.kill("s1n2")
         await until(has_noticed, "the alerts name shard 1, and only that", timeout_s=60)

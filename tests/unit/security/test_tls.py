@@ -15,7 +15,7 @@ from distlog.errors import ConfigurationInvalid
 from distlog.security.files import DiskFileReader
 from distlog.security.issue import Authority
 from distlog.security.peer_name import peer_name_problem
-from distlog.security.tls import WARNING_INTERVAL_S, WARNING_S, Credentials
+from distlog.security.tls import WARNING_INTERVAL_S, Credentials
 from tests.support.authorities import NODE_NAME, Pki
 
 DAY_S = 86400.0
@@ -199,20 +199,24 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return said
 
 
-def test_expiry_warns_daily_for_two_weeks(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    credentials, clock = made(Pki(tmp_path), days=30)
+@pytest.mark.parametrize(("days", "ahead"), [(90, 14), (8, 2)])
+def test_expiry_warns_daily_in_the_last_quarter_for_two_weeks_at_most(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, days: int, ahead: int
+) -> None:
+    credentials, clock = made(Pki(tmp_path), days=days)
+    clock.days = days - ahead - 0.01
     credentials.warn()
     assert warnings(caplog) == []
-    clock.days = 30 - WARNING_S / DAY_S + 0.01
+    clock.days += 0.02
     credentials.warn()
     credentials.warn()
     (said,) = warnings(caplog)
     assert "a certificate expires soon" in said
-    assert f"path={tmp_path}/n1.pem days=14.0" in said
+    assert f"path={tmp_path}/n1.pem days={ahead}.0" in said
     clock.days += WARNING_INTERVAL_S / DAY_S
     credentials.warn()
     assert len(warnings(caplog)) == 1
-    clock.days = 31
+    clock.days = days + 1
     credentials.warn()
     (said,) = warnings(caplog)
     assert "has expired, and every new connection is refused" in said
@@ -229,16 +233,18 @@ def test_ca_expiry_warns_too(tmp_path: Path, caplog: pytest.LogCaptureFixture) -
     both = tmp_path / "both.pem"
     both.write_bytes(Path(pki.ca).read_bytes() + Path(other.ca).read_bytes())
     credentials = Credentials(pki.paths("n1", ca=str(both)), DiskFileReader(), clock)
+    clock.days = 8
     credentials.warn()
     (said,) = warnings(caplog)
-    assert f"path={both} days=10.0" in said
+    assert f"path={both} days=2.0" in said
 
 
 def test_a_renewed_certificate_ends_the_warnings(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pki = Pki(tmp_path)
-    credentials, _ = made(pki, days=3)
+    credentials, clock = made(pki, days=3)
+    clock.days = 2.5
     credentials.warn()
     assert len(warnings(caplog)) == 1
     pki.node("n1", days=60)

@@ -83,3 +83,15 @@ async def test_no_second_look_without_a_weakness(answers):
 )
 async def test_unconfirmed_weakness_is_no_finding(second):
     assert await found(survey("abcd", "bc", d="leaderless"), second) == ""
+
+
+@pytest.mark.parametrize(
+    ("second_index", "state", "expected"),
+    [(4, "following", "warning c"), (5, "following", ""), (4, "copying", "")],
+)
+async def test_follower_that_gets_nothing_after_a_drop(second_index, state, expected):
+    looks = survey("abc", c=state), survey("abc", c=state)
+    for look, index in zip(looks, (4, second_index), strict=True):
+        behind = log_pb2.MemberStatus(drop_count=1, lag=20, match_index=index)
+        look.answers["a"].status.members[2].MergeFrom(behind)
+    assert await found(*looks) == expected

@@ -7,7 +7,13 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server.common.findings import NodeAnswer, Survey, examine, examine_moves
+from distlog.server.common.findings import (
+    NodeAnswer,
+    Survey,
+    earlier_losses,
+    examine,
+    examine_moves,
+)
 
 NOW_MS = 1_700_000_000_000
 DAY_MS = 86_400_000
@@ -62,6 +68,7 @@ def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list
         ("n1", "state", "leaderless", "error leader"),
         ("n1", "members.2.connected", False, "error node n3"),
         ("n1", "members.2.lag", 20_000, "warning lag n3"),
+        ("n1", "members.2.drop_count", 4, "warning node n3"),
         ("n1", "members.2.learner", True, "warning voters"),
         ("n1", "members.1.client_address", "localhost:1", "warning address n2"),
         ("n1", "vitals.transaction_age_ms", 61_000, "warning transaction"),
@@ -172,6 +179,37 @@ def test_leader_reports_the_full_disk_of_a_node_that_refuses() -> None:
     assert found(answers) == ["error disk n3"]
     del answers["n3"]
     assert found(answers) == ["error disk n3"]
+
+
+def test_running_node_is_not_told_to_start() -> None:
+    answers = healthy()
+    answers["n1"].status.members[1].connected = False
+    (finding,) = examine(Survey(answers), {}, ())
+    assert finding.problem == "n2 runs, but has no connection to n1."
+    assert finding.remedy.startswith("Check the network between them")
+
+
+@pytest.mark.parametrize(
+    ("member_count", "first_ms", "last_ms", "is_finding"),
+    [
+        (0, DAY_MS - 1, 0, True),
+        (0, DAY_MS, 0, False),
+        (1, 9 * DAY_MS, 60_000, True),
+        (1, DAY_MS, 3_600_000, False),
+    ],
+)
+def test_loss_is_a_finding_or_a_remark(member_count, first_ms, last_ms, is_finding) -> None:
+    ages = {"first_loss_age_ms": first_ms, "last_loss_age_ms": last_ms}
+    group = log_pb2.GroupSummary(group="g", member_count=member_count, lost_count=1, **ages)
+    assert found(healthy(), group) == (["warning loss g"] if is_finding else [])
+    assert ("'g'" in earlier_losses([group])) != is_finding
+
+
+def test_many_groups_with_losses_are_named() -> None:
+    groups = [log_pb2.GroupSummary(group=f"g{each}", lost_count=1) for each in range(200)]
+    findings = examine(Survey(healthy()), {}, groups)
+    assert len(findings) == 21
+    assert "'g199'" in findings[0].problem
 
 
 def test_stuck_groups_are_named_up_to_a_limit() -> None:

@@ -758,7 +758,7 @@ class StatusResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ..., journal_disk_free: _Optional[int] = ..., journal_reserve: _Optional[int] = ..., vitals: _Optional[_Union[Vitals, _Mapping]] = ...) -> None: ...
 
 class Vitals(_message.Message):
-    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem", "console_lacks_certificates", "archive_loss", "oidc_settings", "oidc_key_count", "oidc_problem", "shared_settings", "mirror_problem", "cluster_copies")
+    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem", "console_lacks_certificates", "archive_loss", "oidc_settings", "oidc_key_count", "oidc_problem", "shared_settings", "mirror_problem", "cluster_copies", "certificate_warns_ms", "authority_warns_ms", "limit_fills")
     class SharedSettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -766,6 +766,13 @@ class Vitals(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class LimitFillsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: float
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[float] = ...) -> None: ...
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     KAFKA_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     DISK_SIZE_FIELD_NUMBER: _ClassVar[int]
@@ -788,6 +795,9 @@ class Vitals(_message.Message):
     SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     MIRROR_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_COPIES_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_WARNS_MS_FIELD_NUMBER: _ClassVar[int]
+    AUTHORITY_WARNS_MS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FILLS_FIELD_NUMBER: _ClassVar[int]
     time_ms: int
     kafka_address: str
     disk_size: int
@@ -810,7 +820,10 @@ class Vitals(_message.Message):
     shared_settings: _containers.ScalarMap[str, str]
     mirror_problem: str
     cluster_copies: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ..., object_store_problem: _Optional[str] = ..., console_lacks_certificates: _Optional[bool] = ..., archive_loss: _Optional[str] = ..., oidc_settings: _Optional[str] = ..., oidc_key_count: _Optional[int] = ..., oidc_problem: _Optional[str] = ..., shared_settings: _Optional[_Mapping[str, str]] = ..., mirror_problem: _Optional[str] = ..., cluster_copies: _Optional[_Iterable[str]] = ...) -> None: ...
+    certificate_warns_ms: int
+    authority_warns_ms: int
+    limit_fills: _containers.ScalarMap[str, float]
+    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ..., object_store_problem: _Optional[str] = ..., console_lacks_certificates: _Optional[bool] = ..., archive_loss: _Optional[str] = ..., oidc_settings: _Optional[str] = ..., oidc_key_count: _Optional[int] = ..., oidc_problem: _Optional[str] = ..., shared_settings: _Optional[_Mapping[str, str]] = ..., mirror_problem: _Optional[str] = ..., cluster_copies: _Optional[_Iterable[str]] = ..., certificate_warns_ms: _Optional[int] = ..., authority_warns_ms: _Optional[int] = ..., limit_fills: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class LogLine(_message.Message):
     __slots__ = ("time_ms", "level", "logger", "text")
@@ -867,7 +880,7 @@ class ScrubStatus(_message.Message):
     def __init__(self, pass_count: _Optional[int] = ..., checked_size: _Optional[int] = ..., fault_count: _Optional[int] = ..., repaired_count: _Optional[int] = ..., damaged: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("node_id", "client_address", "is_leader", "connected", "match_index", "lag", "storage_full", "learner", "peer_address", "level_max", "rack", "journal_wait_ms", "data_wait_ms", "storage_cause", "copy_stall")
+    __slots__ = ("node_id", "client_address", "is_leader", "connected", "match_index", "lag", "storage_full", "learner", "peer_address", "level_max", "rack", "journal_wait_ms", "data_wait_ms", "storage_cause", "copy_stall", "drop_count")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     IS_LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -883,6 +896,7 @@ class MemberStatus(_message.Message):
     DATA_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     STORAGE_CAUSE_FIELD_NUMBER: _ClassVar[int]
     COPY_STALL_FIELD_NUMBER: _ClassVar[int]
+    DROP_COUNT_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     client_address: str
     is_leader: bool
@@ -898,7 +912,8 @@ class MemberStatus(_message.Message):
     data_wait_ms: int
     storage_cause: str
     copy_stall: str
-    def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ..., rack: _Optional[str] = ..., journal_wait_ms: _Optional[int] = ..., data_wait_ms: _Optional[int] = ..., storage_cause: _Optional[str] = ..., copy_stall: _Optional[str] = ...) -> None: ...
+    drop_count: int
+    def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ..., rack: _Optional[str] = ..., journal_wait_ms: _Optional[int] = ..., data_wait_ms: _Optional[int] = ..., storage_cause: _Optional[str] = ..., copy_stall: _Optional[str] = ..., drop_count: _Optional[int] = ...) -> None: ...
 
 class TopicStatus(_message.Message):
     __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs", "unstable_count", "shard")
@@ -1742,7 +1757,7 @@ class ListGroupsResponse(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[_Union[GroupSummary, _Mapping]]] = ...) -> None: ...
 
 class GroupSummary(_message.Message):
-    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "topic_lags", "offset_sum", "stalled_ms", "unavailable_shards")
+    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "topic_lags", "offset_sum", "stalled_ms", "lost_count", "first_loss_age_ms", "last_loss_age_ms", "unavailable_shards")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
@@ -1752,6 +1767,9 @@ class GroupSummary(_message.Message):
     TOPIC_LAGS_FIELD_NUMBER: _ClassVar[int]
     OFFSET_SUM_FIELD_NUMBER: _ClassVar[int]
     STALLED_MS_FIELD_NUMBER: _ClassVar[int]
+    LOST_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FIRST_LOSS_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_LOSS_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     state: str
@@ -1762,8 +1780,11 @@ class GroupSummary(_message.Message):
     topic_lags: _containers.RepeatedScalarFieldContainer[int]
     offset_sum: int
     stalled_ms: int
+    lost_count: int
+    first_loss_age_ms: int
+    last_loss_age_ms: int
     unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., topic_lags: _Optional[_Iterable[int]] = ..., offset_sum: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., topic_lags: _Optional[_Iterable[int]] = ..., offset_sum: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., lost_count: _Optional[int] = ..., first_loss_age_ms: _Optional[int] = ..., last_loss_age_ms: _Optional[int] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class DescribeGroupRequest(_message.Message):
     __slots__ = ("group", "partial")
@@ -2104,7 +2125,7 @@ class ListQueuesResponse(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueueSummary, _Mapping]]] = ...) -> None: ...
 
 class QueueSummary(_message.Message):
-    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy", "is_ordered", "blocked_count", "is_paused")
+    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy", "is_ordered", "blocked_count", "is_paused", "is_mirrored")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     WORKER_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -2122,6 +2143,7 @@ class QueueSummary(_message.Message):
     IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_COUNT_FIELD_NUMBER: _ClassVar[int]
     IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
+    IS_MIRRORED_FIELD_NUMBER: _ClassVar[int]
     name: str
     topics: _containers.RepeatedScalarFieldContainer[str]
     worker_count: int
@@ -2139,7 +2161,8 @@ class QueueSummary(_message.Message):
     is_ordered: bool
     blocked_count: int
     is_paused: bool
-    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ..., is_ordered: _Optional[bool] = ..., blocked_count: _Optional[int] = ..., is_paused: _Optional[bool] = ...) -> None: ...
+    is_mirrored: bool
+    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ..., is_ordered: _Optional[bool] = ..., blocked_count: _Optional[int] = ..., is_paused: _Optional[bool] = ..., is_mirrored: _Optional[bool] = ...) -> None: ...
 
 class DescribeQueueRequest(_message.Message):
     __slots__ = ("group",)

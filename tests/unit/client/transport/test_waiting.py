@@ -14,6 +14,8 @@ from distlog.errors import (
     LoginExpired,
     NoLeader,
     OutcomeUnknown,
+    Overloaded,
+    StorageFull,
     TokenKeyMissing,
     TopicNotFound,
     Unreachable,
@@ -86,3 +88,10 @@ async def test_embedded_log_ignores_only_timeouts(
         assert "calls fail" not in caplog.text
         pauses.next_pause_s(NoLeader("it is starting", 0))
         assert "calls wait for a leader" in caplog.text
+
+
+@pytest.mark.parametrize("error", [Overloaded("calls", 10), StorageFull("data")])
+async def test_full_node_is_not_called_down(error, caplog: pytest.LogCaptureFixture) -> None:
+    waiting.Waiting().failed(error)
+    (said,) = caplog.messages
+    assert said.startswith("calls wait, because a node has answered that it is full or overloaded")

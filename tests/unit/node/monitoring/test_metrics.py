@@ -48,7 +48,9 @@ DEFENCES = {
 }
 ELSEWHERE = (
     DEFENCES
-    | {"distlog_mirror_synced_timestamp_seconds"}
+    | {"distlog_mirror_synced_timestamp_seconds", "distlog_group_mirrored_lag_records"}
+    | {"distlog_group_stalled_seconds", "distlog_group_lost_records"}
+    | {"distlog_group_loss_age_seconds", "distlog_certificate_warning_timestamp_seconds"}
     | {name for name in METRICS if name.startswith(("distlog_shard_", "distlog_move_"))}
     | {
         name
@@ -259,11 +261,11 @@ async def test_groups_are_scanned_and_top_lags_labelled(node: OneNode) -> None:
             for number in range(GROUP_REFRESH_COUNT + 1)
         )
     )
-    survey = GroupTotals()
+    survey = GroupTotals(node.log)
     samples = MetricSamples()
-    survey.put(samples, node.log)
+    survey.put(samples)
     assert "distlog_groups" not in samples.values
-    survey.put(samples, node.log)
+    survey.put(samples)
     lags = {name: lag for (name,), lag in samples.values["distlog_group_lag_records"]}
     greatest = 2 * GROUP_REFRESH_COUNT
     assert lags == {f"g{number}": greatest - number for number in range(LABEL_COUNT_MAX)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from distlog.server.grpc.group_stalls import stalled_ms
+from distlog.server.grpc.group_stalls import behind_in, stalled_ms
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
@@ -20,7 +20,7 @@ def test_stall_counts_from_the_later_of_record_and_commit() -> None:
 
         def stall(log):
             view = log.groups.describe("g")
-            return stalled_ms(log, view, log.groups.progress(view))
+            return stalled_ms(log, behind_in(log, "g", log.groups.progress(view)))
 
         async def stalled_s_after(pause_s: float) -> int:
             await loop.pass_time(pause_s)

@@ -1,0 +1,247 @@
+"""Notices records that a trim deletes before a consumer group has committed them.
+
+A group has lost records while its committed offset lies before the start of a partition.  The
+offsets show that until the group commits again.  This module remembers what they do not show:
+
+- when the start of a partition passed each offset, which dates a group's first loss;
+- which deleted offsets were aborted, and so no loss;
+- the commits that jumped over deleted records, as those of a slow consumer do.
+
+    trim on shard 0 ------------------------------> History of the partition
+    trim on a data shard -> its leader -> TRIMMED ->      |
+    commit on shard 0 --------------------------------> Loss of the group
+
+A trim and a commit take constant time, however many groups there are.  Nothing is replicated or
+stored.  A node that has not seen a trim dates the loss by the group's last advance, which is never
+later.  Mirror topics have no losses, because their groups read at the source.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from distlog.base.runtime import Clock
+from distlog.base.shard_roles import CONTROLLER
+from distlog.base.throttle import Throttle
+from distlog.cluster.coordinators.group_progress import PartitionProgress
+from distlog.cluster.maintenance.job import Job
+from distlog.cluster.shards.links import Links, Method, Origin
+from distlog.errors import DistlogError
+from distlog.state.groups.stored import CommittedOffset
+from distlog.state.machine import StateMachine
+from distlog.state.tables import Trim
+from distlog.state.topics import ForeignPartition, Partition, Topic
+
+logger = logging.getLogger("distlog.consensus.group_losses")
+
+# Trims and jumps are remembered for this long: one day.
+MEMORY_MS = 24 * 3600 * 1000
+# The trims of a partition within this time share the time of the first.
+PRECISION_MS = 30 * 60 * 1000
+WARN_INTERVAL_S = 60.0
+# A data shard repeats a report that has failed after this time.
+REPORT_INTERVAL_S = 5.0
+REPORT_TIMEOUT_S = 3.0
+
+# By partition id.  A shard 0 that runs 0.9.0 or older refuses the call.
+TRIMMED = Method("Trimmed", dict[int, Trim], bool)
+
+
+class Loss(NamedTuple):
+    """The deleted offsets that a group had not committed."""
+
+    offset_count: int
+    first_ms: int
+    # None while the group's offset still lies before the start.
+    last_ms: int | None
+
+    def plus(self, other: Loss | None) -> Loss:
+        if other is None:
+            return self
+        if self.last_ms is None or other.last_ms is None:
+            last_ms = None
+        else:
+            last_ms = max(self.last_ms, other.last_ms)
+        offset_count = self.offset_count + other.offset_count
+        return Loss(offset_count, min(self.first_ms, other.first_ms), last_ms)
+
+    def age_ms(self, now_ms: int) -> int:
+        """Return the time since the group has skipped the records; 0 until it has."""
+        return 0 if self.last_ms is None else max(0, now_ms - self.last_ms)
+
+
+@dataclass(slots=True)
+class History:
+    """The recent trims of one partition, without a gap between them."""
+
+    # The earlier offsets were deleted at unknown times.
+    first_offset: int
+    start_offset: int
+    # One past the last deleted record that readers could see, and the time of the trim; ascending.
+    steps: list[tuple[int, int]] = field(default_factory=list)
+
+    @property
+    def records_end(self) -> int:
+        """The offsets from here to the start were aborted."""
+        return self.steps[-1][0] if self.steps else self.first_offset
+
+    def add(self, trim: Trim, now_ms: int) -> None:
+        self.start_offset = max(self.start_offset, trim.start_offset)
+        if trim.records_end <= self.records_end:
+            return
+        if self.steps and now_ms - self.steps[-1][1] < PRECISION_MS:
+            _, now_ms = self.steps.pop()
+        self.steps.append((trim.records_end, now_ms))
+        while now_ms - self.steps[0][1] > MEMORY_MS:
+            self.first_offset, _ = self.steps.pop(0)
+
+    def loss(self, offset: int, advanced_ms: int) -> Loss | None:
+        """Return the loss of a group that has been at an offset since `advanced_ms`."""
+        if offset >= self.records_end:
+            return None
+        deleted_ms = 0
+        if offset >= self.first_offset:
+            deleted_ms = next(time_ms for end, time_ms in self.steps if offset < end)
+        return Loss(self.records_end - offset, max(deleted_ms, advanced_ms), None)
+
+
+class GroupLosses:
+    """What one node knows about the losses of all groups."""
+
+    def __init__(self, clock: Clock, links: Links, *, is_data_shard: bool) -> None:
+        self._clock = clock
+        self._links = links
+        self._is_data_shard = is_data_shard
+        # Set by `attach`, before which the node neither applies entries nor takes calls.
+        self._state: StateMachine
+        # By partition id.
+        self._histories: dict[int, History] = {}
+        # The losses that each group has skipped.
+        self._skipped: dict[str, Loss] = {}
+        # On a data shard, by partition id: the trims that shard 0 does not know yet.
+        self._unreported: dict[int, Trim] = {}
+        # Whether there is a trim that no report has tried to carry.
+        self._has_news = False
+        self._reports = Job(clock, REPORT_INTERVAL_S)
+        self._throttle = Throttle(WARN_INTERVAL_S)
+        links.serve(TRIMMED, self._answer)
+
+    def attach(self, state: StateMachine) -> None:
+        """Follow `state` from now on."""
+        self._state = state
+        self._histories.clear()
+        self._skipped.clear()
+        self._unreported.clear()
+        state.trimmed.append(self._queue_report if self._is_data_shard else self._trimmed)
+        state.topic_deleted.append(self._topic_deleted)
+        state.groups.moved.append(self._moved)
+        state.groups.dropped.append(lambda group: self._skipped.pop(group, None))
+
+    def of(self, group: str, progress: Iterable[PartitionProgress]) -> Loss | None:
+        """Return a group's loss in these partitions, plus what it has skipped within a day."""
+        total = None
+        if group in self._skipped:
+            total = self._recently_skipped(group, self._clock.wall_ms())
+        for each in progress:
+            if each.offset is None or each.offset >= each.start_offset:
+                continue
+            topic = self._state.topic_by_name(each.topic)
+            partition = _unless_mirrored(topic, each.partition)
+            if partition is None:
+                continue
+            history = self._histories.get(partition.partition_id)
+            if history is None or history.start_offset < each.start_offset:
+                history = History(each.start_offset, each.start_offset)
+            topic_id = partition.topic.topic_id
+            advanced_ms = self._state.groups.advanced_ms(group, topic_id, each.partition)
+            if loss := history.loss(each.offset, advanced_ms or 0):
+                total = loss.plus(total)
+        return total
+
+    def _recently_skipped(self, group: str, now_ms: int) -> Loss | None:
+        loss = self._skipped.get(group)
+        return loss if loss and loss.age_ms(now_ms) <= MEMORY_MS else None
+
+    # --- Events on shard 0 -----------------------------------------------------------------------
+
+    def _trimmed(self, partition_id: int, trim: Trim) -> None:
+        self._add(partition_id, trim, self._state.entry_ms)
+
+    def _add(self, partition_id: int, trim: Trim, now_ms: int) -> None:
+        history = self._histories.get(partition_id)
+        if history is None or history.start_offset < trim.old_start_offset:
+            history = History(trim.old_start_offset, trim.old_start_offset)
+            self._histories[partition_id] = history
+        history.add(trim, now_ms)
+
+    def _moved(self, group: str, new: CommittedOffset, old_offset: int, since_ms: int) -> None:
+        partition = _unless_mirrored(self._state.topic_by_id(new.topic_id), new.partition)
+        if partition is None:
+            return
+        history = self._histories.get(partition.partition_id)
+        # A commit within the deleted offsets is for records that the consumer had fetched in time.
+        if history is None or not 0 <= old_offset < history.records_end <= new.offset:
+            return
+        loss = history.loss(old_offset, since_ms)
+        assert loss is not None
+        # The entry's time, so that a replay of the journal does not renew an old loss.
+        now_ms = self._state.entry_ms
+        loss = Loss(loss.offset_count, min(loss.first_ms, now_ms), now_ms)
+        self._skipped[group] = loss.plus(self._recently_skipped(group, now_ms))
+        if self._throttle.allows(self._clock.monotonic()):
+            logger.warning(
+                "records were deleted before a consumer group committed them: lengthen the "
+                "retention, or add consumers group=%r topic=%s partition=%d offsets=%d",
+                group,
+                *partition.name,
+                loss.offset_count,
+            )
+
+    def _topic_deleted(self, topic: Topic) -> None:
+        for partition in topic.partitions:
+            self._histories.pop(partition.partition_id, None)
+            self._unreported.pop(partition.partition_id, None)
+
+    async def _answer(self, _origin: Origin, trims: dict[int, Trim]) -> bool:
+        for partition_id, trim in trims.items():
+            if partition_id in self._state.topic_table.foreign:
+                self._add(partition_id, trim, self._clock.wall_ms())
+        return True
+
+    # --- Reports of a data shard -----------------------------------------------------------------
+
+    def _queue_report(self, partition_id: int, trim: Trim) -> None:
+        if earlier := self._unreported.get(partition_id):
+            records_end = max(earlier.records_end, trim.records_end)
+            trim = Trim(earlier.old_start_offset, records_end, trim.start_offset)
+        self._unreported[partition_id] = trim
+        self._has_news = True
+
+    def tick(self, *, is_leader: bool) -> None:
+        """Report new trims at once: a slow consumer soon commits behind them.  Call this often."""
+        if not is_leader:
+            self._unreported.clear()
+        elif self._unreported:
+            self._reports.tick(self._report, is_urgent=self._has_news)
+
+    def stop(self) -> None:
+        self._reports.stop()
+
+    async def _report(self) -> None:
+        trims = dict(self._unreported)
+        self._has_news = False
+        with suppress(DistlogError):
+            await self._links.call(CONTROLLER, TRIMMED, trims, REPORT_TIMEOUT_S)
+            for partition_id, trim in trims.items():
+                if self._unreported.get(partition_id) == trim:
+                    del self._unreported[partition_id]
+
+
+def _unless_mirrored(topic: Topic | None, number: int) -> Partition | ForeignPartition | None:
+    if topic is None or topic.settings.mirror_source:
+        return None
+    return topic.partition_at(number)
