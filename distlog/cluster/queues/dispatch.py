@@ -10,6 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 from distlog.cluster.queues import crashes
@@ -394,6 +395,15 @@ class Dispatcher:
 
     def pause_fresh(self, until_ms: int) -> None:
         self._fresh_paused_ms = until_ms
+
+    def resume(self) -> None:
+        """End the pauses of all records."""
+        self._fresh_paused_ms = 0
+        self._parked_until_ms = 0
+
+    def next_parked(self, count: int) -> list[int]:
+        """Return the first offsets of the parked ranges that are tried next."""
+        return [first for first, _ in islice(self._parked, count)]
 
     def pause(self, wanted: Wanted, until_ms: int, *, keeps_turn: bool = False) -> None:
         """Set the wanted records aside until `until_ms`, because they cannot be read now.

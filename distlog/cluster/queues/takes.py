@@ -35,6 +35,10 @@ PASSED_COUNT_MAX = 4000
 CHUNK_SIZE_MIN = 32 << 10
 # The pause before the next read of a record that is being downloaded from the object store.
 DOWNLOAD_PAUSE_MS = 50
+# A partition that waits for its turn to download looks again after this time, unless it is woken.
+TURN_PAUSE_MS = 5000
+# While a due job waits for its download, the batches of this many later ones are downloaded too.
+PREFETCH_COUNT = 64
 # The pause after a read has failed.
 UNREADABLE_PAUSE_MS = 5000
 
@@ -208,14 +212,16 @@ class Takes:
             tried.add(dispatcher)
             suspect_count = len(dispatcher.suspects)
             try:
-                if not await self._fill(take, dispatcher, len(feed.ready)):
+                if not await self._fill(take, waiter, feed, dispatcher):
                     waiter.wake()
             finally:
                 wakeups.classify(dispatcher)
+                for next_in_turn in feed.replay_turns.pass_on(partial(_is_replaying, wakeups)):
+                    wakeups.resume(next_in_turn)
             if len(dispatcher.suspects) > suspect_count:
                 wakeups.update(dispatcher)
 
-    async def _fill(self, take: Take, dispatcher: Dispatcher, ready_count: int) -> bool:
+    async def _fill(self, take: Take, waiter: Waiter, feed: Feed, dispatcher: Dispatcher) -> bool:
         """Lock records of one partition.
 
         Returns False if the partition's turn has ended although it has more work.
@@ -230,6 +236,7 @@ class Takes:
             return find((*reader, is_fresh), offset) or find((*reader, not is_fresh), offset)
 
         passed_count = 0
+        ready_count = len(feed.ready)
         while take.has_room and self.lock_count < LOCK_COUNT_MAX:
             queue = self._running.queue_of(take.member)
             partition = dispatcher.partition
@@ -264,22 +271,38 @@ class Takes:
                 passed_count += PASSED_COUNT_MAX // 2
             if passed_count >= PASSED_COUNT_MAX:
                 return False
+            if self._must_wait(waiter, feed, dispatcher, wanted):
+                dispatcher.pause_fresh(take.now_ms + TURN_PAUSE_MS)
+                continue
             dispatcher.is_reading = True
             try:
                 await asyncio.sleep(0)
                 if wanted.record_count:
-                    await self._read(take, dispatcher, wanted, ready_count)
+                    await self._read(take, feed, dispatcher, wanted, ready_count)
             finally:
                 dispatcher.is_reading = False
         return True
 
+    def _must_wait(
+        self, waiter: Waiter, feed: Feed, dispatcher: Dispatcher, wanted: Wanted
+    ) -> bool:
+        """Tell whether fresh records need a download, and other partitions have the turns."""
+        partition = dispatcher.partition
+        return (
+            wanted.is_fresh
+            and partition.is_remote(wanted.offset)
+            and not self._reads.remote.has_begun(partition, wanted.offset)
+            and not feed.replay_turns.may_download(dispatcher, waiter.wants)
+        )
+
     async def _read(
-        self, take: Take, dispatcher: Dispatcher, wanted: Wanted, ready_count: int
+        self, take: Take, feed: Feed, dispatcher: Dispatcher, wanted: Wanted, ready_count: int
     ) -> None:
         """Read the wanted records into the cache.  If that fails, pause their delivery."""
         committed = take.settings.reads_committed
         partition = dispatcher.partition
         usage = self._attachment.state.queues.usage
+        wakeups = self._running.queue_of(take.member).wakeups
         try:
             if wanted.is_scattered:
                 await self._records.pick(
@@ -309,8 +332,13 @@ class Takes:
                     position=None if dispatcher.lines is None else dispatcher.position,
                 )
                 self._records.keep((dispatcher, committed, wanted.is_fresh), chunk)
-        except Downloading:
+                if wanted.is_fresh and partition.is_remote(wanted.offset):
+                    feed.replay_turns.note_read(dispatcher)
+        except Downloading as downloading:
             dispatcher.pause(wanted, self._clock.wall_ms() + DOWNLOAD_PAUSE_MS, keeps_turn=True)
+            downloading.done.add_done_callback(lambda _: wakeups.resume(dispatcher))
+            if dispatcher.next_parked(1) == [wanted.offset]:
+                self._prefetch_parked(dispatcher, committed)
         except DistlogError as error:
             self._running.lead()
             is_current = dispatcher.is_current(self._attachment.state.queues)
@@ -326,3 +354,18 @@ class Takes:
                         *partition.name,
                         error,
                     )
+
+    def _prefetch_parked(self, dispatcher: Dispatcher, committed: bool) -> None:
+        partition = dispatcher.partition
+        for offset in dispatcher.next_parked(PREFETCH_COUNT):
+            is_picked = self._records.find_pick((dispatcher, committed), offset) is not None
+            if not is_picked and partition.is_remote(offset):
+                self._reads.remote.prefetch(partition, offset)
+
+
+def _is_replaying(wakeups: Wakeups, dispatcher: Dispatcher) -> bool:
+    """Tell whether a partition hands out archived records, or waits for their download."""
+    partition = dispatcher.partition
+    if not partition.is_remote(max(dispatcher.scanned, partition.start_offset)):
+        return False
+    return dispatcher.is_reading or wakeups.has_work_within(dispatcher, DOWNLOAD_PAUSE_MS)

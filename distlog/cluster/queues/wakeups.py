@@ -16,6 +16,7 @@ from itertools import islice
 from typing import Any
 
 from distlog.cluster.queues.dispatch import Dispatcher, Member, Take
+from distlog.cluster.queues.replay_turns import ReplayTurns
 from distlog.cluster.reads.tails import Tails, Watch
 from distlog.cluster.replica.leader_clock import LeaderClock
 
@@ -40,6 +41,7 @@ class Feed:
     # Counts the announcements of work.
     # A take that was reading during an announcement must look again.
     wakeup_count: int = 0
+    replay_turns: ReplayTurns = field(default_factory=ReplayTurns)
 
     def urgent_for(self, take: Take) -> Iterator[Dispatcher]:
         """Yield the dispatchers that a take visits out of turn.
@@ -142,7 +144,9 @@ class Wakeups:
         self.update(dispatcher)
 
     def remove(self, dispatcher: Dispatcher) -> None:
-        self._feed_of.pop(dispatcher).drop(dispatcher)
+        feed = self._feed_of.pop(dispatcher)
+        feed.drop(dispatcher)
+        feed.replay_turns.drop(dispatcher)
         self._tails.unwatch(dispatcher.partition.partition_id, dispatcher)
         self._cancel_timer(dispatcher)
 
@@ -160,6 +164,16 @@ class Wakeups:
         """
         if self.classify(dispatcher):
             self._announce(dispatcher)
+
+    def resume(self, dispatcher: Dispatcher) -> None:
+        """End the pauses of a dispatcher, because its download or its turn has come."""
+        dispatcher.resume()
+        self.update(dispatcher)
+
+    def has_work_within(self, dispatcher: Dispatcher, time_ms: int) -> bool:
+        now_ms = self._clock.wall_ms()
+        work_ms = self._next_work_ms(dispatcher, now_ms)
+        return work_ms is not None and work_ms <= now_ms + time_ms
 
     def update_all(self) -> None:
         for dispatcher in self._feed_of:

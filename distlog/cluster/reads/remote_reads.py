@@ -1,11 +1,18 @@
 """Reads archived segments through a cache in memory.
 
-    read -> its ranges are cached -> batches, checked like local batches
-         -> a range is missing    -> start its download, raise Downloading
-                                  -> the caller waits or does other work, and reads again
+    read -> its first batch is cached -> the cached batches, checked like local batches
+         -> it is missing             -> download the batches of this read, or wait for a turn
+                                      -> raise Downloading
+                                      -> the caller waits or does other work, and reads again
 
 A read runs on the event loop and never blocks.  Readers of the same range share its download.
 Every failure is an ObjectStoreFailed.
+
+Three rules keep the downloads close to the reads (docs/decisions/0142-downloads-follow-reads.md):
+
+- A read downloads only the batches that it asks for.
+- Reading ahead follows the speed of a reader, so single reads and slow readers cause none.
+- No download evicts a range that still waits for its reader.  It waits for room instead.
 """
 
 from __future__ import annotations
@@ -15,6 +22,7 @@ import logging
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -25,34 +33,53 @@ from distlog.base.object_store.interface import (
     read_chunks,
 )
 from distlog.base.runtime import Clock, Worker
+from distlog.cluster.reads.download_lane import DOWNLOAD_COUNT_MAX, DownloadLane
+from distlog.cluster.reads.range_cache import CachedRange, RangeCache
+from distlog.cluster.reads.read_rates import ReadRates
 from distlog.cluster.reads.store_workers import StoreWorkers
 from distlog.errors import CorruptBatch, ObjectStoreFailed
 from distlog.state.archive import ArchivedSegment
 from distlog.state.topics import Partition
+from distlog.storage.batch_table import BatchRow
 from distlog.storage.listing import SegmentListing
 from distlog.storage.remote_segment import remote_segment
 from distlog.storage.segment import Segment
-from distlog.storage.segment_files import STORE, TABLE
+from distlog.storage.segment_files import TABLE
 from distlog.storage.segment_object import Part, object_key, parts_of
 from distlog.storage.stored_batch import StoredBatch
 
 logger = logging.getLogger("distlog.consensus.archive")
 
 Result = TypeVar("Result")
-# The store files of segments are cached in ranges.  These are the sizes of a range and the cache.
-# The cache must hold the largest batch, or the reader of that batch would never finish.
-RANGE_SIZE = 1 << 20
+# The cache of batches.  It must hold the largest batch, or that batch's reader would never finish.
 CACHE_SIZE = 64 << 20
-# Every read needs the batch table again, so tables have a cache of their own.
-TABLE_RANGE_SIZE = 128 << 10
-TABLE_CACHE_SIZE = 16 << 20
+# Streams begin no download while this many bytes are downloading or unread.
+# The rest of the cache is for lookups, and for batches that a reader takes in several steps.
+STREAM_SIZE_MAX = 32 << 20
+# Nobody reads ahead beyond this many such bytes.
+ALL_AHEAD_SIZE_MAX = 24 << 20
+# A range that nobody has read for this long may be evicted.
+UNREAD_KEPT_S = 5.0
+# One request to the store has at most this many bytes.
+RANGE_SIZE = 1 << 20
+# A read downloads the batches within the size that it asks for, but within these limits.
+READ_SIZE_MIN = 16 << 10
 READ_SIZE_MAX = 4 << 20
-# The partitions that were read within this time share the cache.
-READER_KEPT_S = 2.0
-# The node tracks at most this many recently read partitions.  At this count, none reads ahead.
-READER_COUNT_MAX = 32
-WORKER_COUNT = 8
-DOWNLOAD_COUNT_MAX = 16
+# A stream reads this many times as far ahead as it has just come, and a lookup once as far.
+AHEAD_FACTOR = 4
+AHEAD_SIZE_MAX = 16 << 20
+# A new stream of large reads gets a head start, while few downloads are running.
+FIRST_AHEAD_SIZE = 2 << 20
+BULK_READ_SIZE_MIN = 256 << 10
+FIRST_AHEAD_DOWNLOAD_COUNT_MAX = 12
+# The limit for a read of a single batch.
+SINGLE_AHEAD_SIZE_MAX = 2 << 20
+# Every read needs the batch table again, so tables have a cache of their own.
+TABLE_CACHE_SIZE = 16 << 20
+# Tables are downloaded in ranges of this size.  The check of a table leaves the first in the cache.
+TABLE_RANGE_SIZE = 128 << 10
+# A slow stream takes smaller ranges, so that the cache has room for one of every partition.
+TABLE_RANGE_SIZE_MIN = 8 << 10
 # Readers get an error after this time.  The download goes on.
 STALL_S = 10.0
 # Readers of an object get its last error for this long, before the node asks the store again.
@@ -67,9 +94,8 @@ OBJECT_COUNT_MAX = 10_000
 class Downloading(Exception):
     """A read needs bytes that are on their way from the object store.  Read again after `wait`."""
 
-    def __init__(self, done: asyncio.Future[bytes], place: _Place | None = None) -> None:
+    def __init__(self, done: asyncio.Future[Any]) -> None:
         self.done = done
-        self.place = place
 
     async def wait(self) -> None:
         await asyncio.wait([self.done], timeout=STALL_S)
@@ -80,64 +106,50 @@ def no_store() -> ObjectStoreFailed:
     return ObjectStoreFailed("(none)", UNAVAILABLE, problem)
 
 
-class _Place(NamedTuple):
-    """One range of the table or the store in an object."""
+class _NotCached(Exception):
+    """A table lacks bytes, and the caller wants no download."""
+
+
+class _Source(NamedTuple):
+    """The object of one read, and the lane of its downloads."""
 
     key: str
-    suffix: str
-    number: int
+    archived: ArchivedSegment
+    # None: download nothing.
+    lane: DownloadLane | None
+    # How many bytes of batches to read ahead.
+    ahead_size: int = 0
 
-
-class _Cache:
-    """A cache of ranges, which evicts them in the order of their arrival.
-
-    If it evicted by last use, waiting readers would evict each other's newest ranges for ever.
-    """
-
-    def __init__(self, range_size: int, size_max: int) -> None:
-        self.range_size = range_size
-        self.ranges: OrderedDict[_Place, bytes] = OrderedDict()
-        self._size = 0
-        self._size_max = size_max
-
-    def add(self, place: _Place, data: bytes) -> None:
-        self._size += len(data) - len(self.ranges.pop(place, b""))
-        self.ranges[place] = data
-        while self._size > self._size_max or len(self.ranges) > OBJECT_COUNT_MAX:
-            _, evicted = self.ranges.popitem(last=False)
-            self._size -= len(evicted)
-
-    def drop(self, key: str) -> None:
-        for place in [place for place in self.ranges if place.key == key]:
-            self._size -= len(self.ranges.pop(place))
-
-
-class _Download(NamedTuple):
-    done: asyncio.Future[bytes]
-    began_at: float
+    @property
+    def store_part(self) -> Part:
+        _, _, part = parts_of(self.archived.listing)
+        return part
 
 
 class RemoteReads:
-    """Reads archived segments for one node, and owns their cache."""
+    """Reads archived segments for one node, and owns their cache.
+
+    A *lookup* waits for its download, and reads it at once.  A *stream* does other work meanwhile,
+    and may come back late.  Each kind has its own lane, so that a replay does not delay lookups.
+    """
 
     def __init__(
         self, store: ObjectStore | None, make_worker: Callable[[], Worker], clock: Clock
     ) -> None:
         self._store = store
-        self.workers = StoreWorkers(make_worker, WORKER_COUNT)
+        self.url = "" if store is None else store.url
+        self.workers = StoreWorkers(make_worker, DOWNLOAD_COUNT_MAX)
         self._clock = clock
-        self._caches = {
-            STORE: _Cache(RANGE_SIZE, CACHE_SIZE),
-            TABLE: _Cache(TABLE_RANGE_SIZE, TABLE_CACHE_SIZE),
-        }
-        # The running downloads, the oldest first.
-        self._downloads: dict[_Place, _Download] = {}
-        # The range that a read lacked, by partition id and offset.
+        self._batches = RangeCache(CACHE_SIZE)
+        self._tables = RangeCache(TABLE_CACHE_SIZE)
+        self._lookups = DownloadLane(lambda: self._pinned_size() < CACHE_SIZE)
+        self._streams = DownloadLane(lambda: self._pinned_size() < STREAM_SIZE_MAX)
+        self._rates = ReadRates()
+        # What a stream waits for, by key and offset.
         # A Fetch repeats all its reads whenever any range arrives.
-        self._lacking: OrderedDict[tuple[int, int], _Place | None] = OrderedDict()
-        # When each partition was last read, by its id.
-        self._read_at: OrderedDict[int, float] = OrderedDict()
-        # The keys of the objects whose tables were checked.
+        self._awaited: OrderedDict[tuple[str, int], asyncio.Future[Any]] = OrderedDict()
+        # The running checks of tables, and the objects whose tables were checked, by key.
+        self._checks: dict[str, asyncio.Future[bytes]] = {}
         self._checked: OrderedDict[str, None] = OrderedDict()
         # The last error of each object and its time, by key.
         self._failures: OrderedDict[str, tuple[ObjectStoreFailed, float]] = OrderedDict()
@@ -151,172 +163,273 @@ class RemoteReads:
         """A recent failure, or ""."""
         return self._problem if self._clock.monotonic() < self._problem_at + PROBLEM_KEPT_S else ""
 
-    def read(self, partition: Partition, offset: int, size_max: int) -> list[StoredBatch]:
-        """Return batches of one archived segment, as `Segment.read` does.
-
-        Raises Downloading, ObjectStoreFailed.
-        """
-        assert partition.archive is not None
-        wanted = (partition.partition_id, offset)
-        size_max = min(size_max, READ_SIZE_MAX)
-        place = self._lacking.pop(wanted, None)
-        try:
-            if place is not None and self._is_pending(place):
-                raise self._waiting_for(place)
-            archived = partition.archive.segments[partition.archive.number_at(offset)]
-            return self.use(partition, archived, lambda each: each.read(offset, size_max), size_max)
-        except Downloading as downloading:
-            _remember(self._lacking, wanted, downloading.place, OBJECT_COUNT_MAX)
-            raise
-
-    def _is_pending(self, place: _Place) -> bool:
-        """Tell whether a range is being downloaded, or waits because too many downloads run."""
-        if place in self._downloads:
-            return True
-        return place not in self._caches[place.suffix].ranges and not self._may_download(place.key)
-
-    def use(
+    def read(
         self,
         partition: Partition,
-        archived: ArchivedSegment,
-        read: Callable[[Segment], Result],
-        size: int = 0,
-    ) -> Result:
-        """Run a short read of an archived segment.
+        offset: int,
+        size_max: int,
+        *,
+        is_stream: bool = False,
+        archived: ArchivedSegment | None = None,
+    ) -> list[StoredBatch]:
+        """Return batches of one archived segment, as `Segment.read` does, but only cached ones.
 
         Args:
-            size: The bytes of the segment's store that the read may need.
+            archived: The segment of the offset, if the partition may have dropped it meanwhile.
 
         Raises Downloading, ObjectStoreFailed.
         """
-        listing = archived.listing
-        key = object_key(archived.cluster_id, partition.log_id, listing)
+        lane = self._streams if is_stream else self._lookups
+        source = _source_of(partition, archived or _segment_at(partition, offset), lane)
+        awaited = self._awaited.get((source.key, offset))
+        if is_stream and awaited is not None and not awaited.done():
+            raise self._waiting_for(source, awaited)
+        ahead_size = self._ahead_size(partition, offset, size_max, is_stream=is_stream)
+        source = source._replace(ahead_size=ahead_size)
+        read = partial(
+            self._read, source, partition.partition_id, offset, min(size_max, READ_SIZE_MAX)
+        )
+        try:
+            return self._use(source, read)
+        except Downloading as downloading:
+            if is_stream:
+                _remember(self._awaited, (source.key, offset), downloading.done)
+                downloading.done.add_done_callback(partial(self._forget, (source.key, offset)))
+            raise
+
+    def _forget(self, wanted: tuple[str, int], done: asyncio.Future[Any]) -> None:
+        # The future of a download would keep its bytes in memory.
+        if self._awaited.get(wanted) is done:
+            del self._awaited[wanted]
+
+    def find_time(
+        self, partition: Partition, archived: ArchivedSegment, timestamp_ms: int, start_offset: int
+    ) -> BatchRow:
+        """Return the first row from `start_offset` on that may have a record at or after a time.
+
+        Raises Downloading, ObjectStoreFailed.
+        """
+
+        def find(segment: Segment) -> BatchRow:
+            earliest_ms = min(timestamp_ms - segment.ahead_ms, archived.last_ms)
+            return segment.find_time(earliest_ms, start_offset)
+
+        return self._use(_source_of(partition, archived, self._lookups), find)
+
+    def prefetch(self, partition: Partition, offset: int) -> None:
+        """Begin the download of an archived offset's batch, if there is room.  Raises nothing."""
+        if self._streams.has_room and not self.has_begun(partition, offset):
+            with suppress(Downloading, ObjectStoreFailed):
+                self.read(partition, offset, 1, is_stream=True)
+
+    def has_begun(self, partition: Partition, offset: int) -> bool:
+        """Tell whether any of the batch of an archived offset is cached or downloading."""
+        source = _source_of(partition, _segment_at(partition, offset), None)
+        if source.key not in self._checked:
+            return False
+        try:
+            row = self._segment(source).batch_of(offset)
+        except (_NotCached, CorruptBatch):
+            return False
+        start = source.store_part.position + row.position
+        return bool(self._batches.within(source.key, start, start + row.size))
+
+    def _use(self, source: _Source, use: Callable[[Segment], Result]) -> Result:
+        key = source.key
         if self._store is None:
             raise self._failed(key, no_store())
-        _remember(self._read_at, partition.partition_id, self._clock.monotonic(), READER_COUNT_MAX)
-        is_first = True
-
-        def bytes_of(part: Part, position: int, wanted: int) -> bytes:
-            nonlocal is_first
-            if is_first and part.suffix == STORE:
-                # A segment reads its batches one by one.  Ask for all their ranges at once, or the
-                # first range may be evicted before the last arrives.
-                is_first = False
-                numbers = self._require(key, part, position, max(size, wanted))
-                self._read_ahead(key, part, numbers)
-            return self._bytes(key, part, position, wanted)
-
         try:
-            self._require_checked(key, listing)
-            return read(remote_segment(key, listing, archived.ahead_s, bytes_of))
+            if key not in self._checked:
+                raise self._waiting_for(source, self._checks.get(key) or self._check_table(source))
+            return use(self._segment(source))
         except CorruptBatch as error:
             # The next read downloads the object again, which an operator may have replaced by then.
             self._checked.pop(key, None)
-            for cache in self._caches.values():
-                cache.drop(key)
+            self._tables.drop(key)
+            self._batches.drop(key)
             raise self._failed(key, damaged_object(self._store.url, key, error.problem)) from None
 
-    def _require_checked(self, key: str, listing: SegmentListing) -> None:
-        if key not in self._checked:
-            place = _Place(key, TABLE, 0)
-            if place not in self._downloads and self._may_download(key):
-                done = self._start(place, _checked_table, self._store, key, listing)
-                done.add_done_callback(partial(self._table_checked, key))
-            raise self._waiting_for(place)
+    def _segment(self, source: _Source) -> Segment:
+        def bytes_of(part: Part, position: int, size: int) -> bytes:
+            if part.suffix == TABLE:
+                return self._table_bytes(source, part, position, position + size)
+            # `_read` asks only for batches that have arrived.
+            return self._batches.read(source.key, position, position + size)
 
-    def _table_checked(self, key: str, done: asyncio.Future[bytes]) -> None:
-        if not done.cancelled() and done.exception() is None:
-            _remember(self._checked, key, None, OBJECT_COUNT_MAX)
+        archived = source.archived
+        return remote_segment(source.key, archived.listing, archived.ahead_s, bytes_of)
 
-    def _bytes(self, key: str, part: Part, position: int, size: int) -> bytes:
-        cache = self._caches[part.suffix]
-        numbers = self._require(key, part, position, size)
-        start = position - part.position - numbers[0] * cache.range_size
-        views = [memoryview(cache.ranges[_Place(key, part.suffix, each)]) for each in numbers]
-        end_in_last_range = start + size - (len(views) - 1) * cache.range_size
-        views[-1] = views[-1][:end_in_last_range]
-        views[0] = views[0][start:]
-        return b"".join(views)
+    # --- Batches ---------------------------------------------------------------------------------
 
-    def _require(self, key: str, part: Part, position: int, size: int) -> range:
-        """Return the numbers of the ranges that hold `size` bytes of an object at `position`.
+    def _read(
+        self, source: _Source, partition_id: int, offset: int, size_max: int, segment: Segment
+    ) -> list[StoredBatch]:
+        key = source.key
+        part = source.store_part
+        first = segment.batch_of(offset)
+        if first.end_position > part.size:
+            raise CorruptBatch(key, first.position, "a batch ends after its segment")
+        start = part.position + first.position
+        now = self._clock.monotonic()
+        size = self._batches.readable_size(key, start, start + max(size_max, first.size))
+        if size < first.size:
+            end = part.position + segment.end_of_read(offset, max(size_max, READ_SIZE_MIN))
+            awaited = self._download_batches(source, start, start + first.size, end)
+            self._read_ahead(source, end)
+            raise self._waiting_for(source, awaited)
+        batches = segment.read(offset, min(size_max, size))
+        size = sum([len(batch.frames) for batch in batches])
+        next_offset = batches[-1].next_offset
+        record_size = size / (next_offset - first.base_offset)
+        self._rates.note(partition_id, range(offset, next_offset), record_size, now)
+        self._read_ahead(source, start + size)
+        return batches
 
-        Raises Downloading unless all these ranges are cached.
-        """
-        cache = self._caches[part.suffix]
-        start = position - part.position
-        last = (min(start + size, part.size) - 1) // cache.range_size
-        numbers = range(start // cache.range_size, last + 1)
-        places = [_Place(key, part.suffix, number) for number in numbers]
-        missing = [place for place in places if place not in cache.ranges]
-        if not missing:
-            return numbers
-        new = [place for place in missing if place not in self._downloads]
-        if new and self._may_download(key):
-            for place in new:
-                self._download(place, part)
-            self._read_ahead(key, part, numbers)
-        raise self._waiting_for(missing[-1])
+    def _download_batches(
+        self, source: _Source, start: int, first_end: int, end: int
+    ) -> asyncio.Future[Any]:
+        """Download [start, end) if its first batch needs that.  Return what that batch awaits."""
+        cache = self._batches
+        key = source.key
+        if cache.gaps(key, start, first_end):
+            gaps = cache.gaps(key, start, end)
+            fits = self._pinned_size() + sum(map(len, gaps)) <= CACHE_SIZE
+            if not self._has_room(source) or not fits:
+                return _lane_of(source).turn((key, start))
+            cache.pin(key, start, first_end, self._clock.monotonic())
+            for gap in gaps:
+                for position in gap[::RANGE_SIZE]:
+                    self._download(source, cache, position, min(position + RANGE_SIZE, gap.stop))
+        return _last_download(cache.within(key, start, first_end))
 
-    def _may_download(self, key: str) -> bool:
-        """Tell whether there is room for the downloads of one more read.
+    def _ahead_size(
+        self, partition: Partition, offset: int, size_max: int, *, is_stream: bool
+    ) -> int:
+        size = self._rates.passed_size(partition.partition_id, offset, self._clock.monotonic())
+        if size is None:
+            is_alone = len(self._streams.began_at) < FIRST_AHEAD_DOWNLOAD_COUNT_MAX
+            is_bulk = is_stream and size_max >= BULK_READ_SIZE_MIN
+            return FIRST_AHEAD_SIZE if is_bulk and is_alone else 0
+        if is_stream:
+            size *= AHEAD_FACTOR
+        return min(size, AHEAD_SIZE_MAX if size_max > 1 else SINGLE_AHEAD_SIZE_MAX)
 
-        Raises the recent error of the object.
-        """
-        if (error := self._recent_failure(key)) is not None:
-            raise ObjectStoreFailed(**error.fields())
-        return len(self._downloads) < DOWNLOAD_COUNT_MAX
-
-    def _waiting_for(self, place: _Place) -> Downloading | ObjectStoreFailed:
-        """Return the exception for a read that waits for a range, or for room to download it."""
-        # If the range's download has not begun, wait for the oldest download to make room.
-        download = self._downloads.get(place) or next(iter(self._downloads.values()))
-        waited_s = self._clock.monotonic() - download.began_at
-        if waited_s < STALL_S:
-            return Downloading(download.done, place)
-        assert self._store is not None
-        problem = f"it has not responded for {waited_s:.0f} s"
-        return self._failed(place.key, ObjectStoreFailed(self._store.url, UNAVAILABLE, problem))
-
-    def _read_ahead(self, key: str, part: Part, numbers: range) -> None:
-        """Download the ranges after `numbers`, within the partition's share of the cache."""
-        if part.suffix != STORE or self._recent_failure(key):
+    def _read_ahead(self, source: _Source, start: int) -> None:
+        """Download the bytes from `start` on, as far as no other read needs the room."""
+        size = source.ahead_size
+        lane = _lane_of(source)
+        part = source.store_part
+        object_end = part.position + part.size
+        end = min(start + size, object_end)
+        if size < READ_SIZE_MIN or lane.has_waiting or self._recent_failure(source.key):
             return
-        cache = self._caches[STORE]
-        since = self._clock.monotonic() - READER_KEPT_S
-        reader_count = len([read_at for read_at in self._read_at.values() if read_at >= since])
-        # Half of the cache is for reading ahead.  The other half holds ranges that were read.
-        ahead_range_count = CACHE_SIZE // 2 // RANGE_SIZE
-        share = ahead_range_count // reader_count
-        ahead_count = min(share - len(numbers), WORKER_COUNT)
-        for number in range(numbers.stop, numbers.stop + ahead_count):
-            place = _Place(key, STORE, number)
-            is_new = place not in cache.ranges and place not in self._downloads
-            if is_new and len(self._downloads) < WORKER_COUNT and number * RANGE_SIZE < part.size:
-                self._download(place, part)
+        for gap in self._batches.gaps(source.key, start, end):
+            for position in gap[::RANGE_SIZE]:
+                stop = min(position + RANGE_SIZE, gap.stop)
+                # Each read moves `end` a little, which is not worth a request.
+                is_small = stop == end < object_end and stop - position < min(RANGE_SIZE, size // 2)
+                if is_small or not lane.has_room or self._pinned_size() >= ALL_AHEAD_SIZE_MAX:
+                    return
+                self._download(source, self._batches, position, stop)
 
-    def _download(self, place: _Place, part: Part) -> None:
-        assert self._store is not None
-        range_size = self._caches[part.suffix].range_size
-        start = place.number * range_size
-        size = min(range_size, part.size - start)
-        self._start(place, self._store.get, place.key, part.position + start, size)
+    def _pinned_size(self) -> int:
+        self._batches.abandon(self._clock.monotonic() - UNREAD_KEPT_S)
+        return self._batches.pinned_size
 
-    def _start(self, place: _Place, get: Callable[..., bytes], *args: Any) -> asyncio.Future[bytes]:
-        done = self.workers.submit(get, *args)
-        done.add_done_callback(partial(self._arrived, place))
-        self._downloads[place] = _Download(done, self._clock.monotonic())
-        return done
+    # --- Tables ----------------------------------------------------------------------------------
 
-    def _arrived(self, place: _Place, done: asyncio.Future[bytes]) -> None:
-        del self._downloads[place]
+    def _check_table(self, source: _Source) -> asyncio.Future[Any]:
+        """Begin the check of an object's table, and return what the read awaits."""
+        key = source.key
+        if not self._has_room(source):
+            return _lane_of(source).turn((key, 0))
+        listing = source.archived.listing
+        check = self.workers.submit(_checked_table, self._store, key, listing)
+        check.add_done_callback(partial(self._table_checked, key, listing.counts.table_size))
+        _lane_of(source).add(check, listing.counts.table_size, self._clock.monotonic())
+        self._checks[key] = check
+        return check
+
+    def _table_checked(self, key: str, size: int, check: asyncio.Future[bytes]) -> None:
+        del self._checks[key]
         try:
-            data = done.result()
+            data = check.result()
         except ObjectStoreFailed as error:
-            self._failed(place.key, error)
+            self._failed(key, error)
+            return
+        self.downloaded_size += size
+        _remember(self._checked, key, None)
+        if not self._tables.within(key, 0, len(data)):
+            cached = CachedRange(key, 0, len(data), check)
+            self._tables.reserve(cached)
+            self._fill(self._tables, cached, data)
+
+    def _table_bytes(self, source: _Source, part: Part, start: int, end: int) -> bytes:
+        cache = self._tables
+        key = source.key
+        if cache.readable_size(key, start, end) == end - start:
+            return cache.read(key, start, end)
+        if source.lane is None:
+            raise _NotCached
+        if cache.gaps(key, start, end):
+            if not self._has_room(source):
+                raise self._waiting_for(source, source.lane.turn((key, start)))
+            is_slow = source.lane is self._streams and source.ahead_size < TABLE_RANGE_SIZE
+            size = TABLE_RANGE_SIZE_MIN if is_slow else TABLE_RANGE_SIZE
+            range_start = start - start % size
+            range_end = min(end + -end % size, part.size)
+            for gap in cache.gaps(key, range_start, range_end):
+                self._download(source, cache, gap.start, gap.stop)
+        raise self._waiting_for(source, _last_download(cache.within(key, start, end)))
+
+    # --- Downloads -------------------------------------------------------------------------------
+
+    def _has_room(self, source: _Source) -> bool:
+        """Tell whether one more read may begin its downloads.  Raises the object's recent error."""
+        if (error := self._recent_failure(source.key)) is not None:
+            raise ObjectStoreFailed(**error.fields())
+        return _lane_of(source).has_room
+
+    def _download(self, source: _Source, cache: RangeCache, start: int, end: int) -> None:
+        assert self._store is not None
+        download = self.workers.submit(self._store.get, source.key, start, end - start)
+        cached = CachedRange(source.key, start, end, download)
+        cache.reserve(cached)
+        download.add_done_callback(partial(self._arrived, cache, cached))
+        _lane_of(source).add(download, cached.size, self._clock.monotonic())
+
+    def _arrived(
+        self, cache: RangeCache, cached: CachedRange, download: asyncio.Future[bytes]
+    ) -> None:
+        try:
+            data = download.result()
+        except ObjectStoreFailed as error:
+            cache.remove(cached)
+            self._failed(cached.key, error)
         else:
             self.downloaded_size += len(data)
-            self._caches[place.suffix].add(place, data)
+            self._fill(cache, cached, data)
+
+    def _fill(self, cache: RangeCache, cached: CachedRange, data: bytes) -> None:
+        cache.fill(cached, data, self._clock.monotonic())
+        if cache is self._tables:
+            # Nothing limits the unread bytes of tables, and they are cheap to download again.
+            cache.release(cached)
+
+    def _waiting_for(
+        self, source: _Source, awaited: asyncio.Future[Any]
+    ) -> Downloading | ObjectStoreFailed:
+        """Return the exception for a read that waits for a download, or for its turn."""
+        now = self._clock.monotonic()
+        # A read that waits for its turn is stuck if no download could begin for long.
+        began_at = next(reversed(_lane_of(source).began_at.values()), now)
+        for lane in (self._lookups, self._streams):
+            began_at = lane.began_at.get(awaited, began_at)
+        if now - began_at < STALL_S:
+            return Downloading(awaited)
+        assert self._store is not None
+        problem = f"it has not responded for {now - began_at:.0f} s"
+        return self._failed(source.key, ObjectStoreFailed(self._store.url, UNAVAILABLE, problem))
 
     def _recent_failure(self, key: str) -> ObjectStoreFailed | None:
         error, failed_at = self._failures.get(key, (None, 0.0))
@@ -326,12 +439,33 @@ class RemoteReads:
         now = self._clock.monotonic()
         self.failure_count += 1
         # Keep a copy of the error, because its traceback would keep the reader's memory.
-        _remember(self._failures, key, (ObjectStoreFailed(**error.fields()), now), OBJECT_COUNT_MAX)
+        _remember(self._failures, key, (ObjectStoreFailed(**error.fields()), now))
         if not self.problem:
             logger.warning("cannot read archived records, and clients retry problem=%s", error)
             self._problem = str(error)
             self._problem_at = now
         return error
+
+
+def _segment_at(partition: Partition, offset: int) -> ArchivedSegment:
+    assert partition.archive is not None
+    return partition.archive.segments[partition.archive.number_at(offset)]
+
+
+def _source_of(
+    partition: Partition, archived: ArchivedSegment, lane: DownloadLane | None
+) -> _Source:
+    key = object_key(archived.cluster_id, partition.log_id, archived.listing)
+    return _Source(key, archived, lane)
+
+
+def _lane_of(source: _Source) -> DownloadLane:
+    assert source.lane is not None, "only a read with a lane downloads"
+    return source.lane
+
+
+def _last_download(ranges: list[CachedRange]) -> asyncio.Future[bytes]:
+    return next(cached.download for cached in reversed(ranges) if cached.data is None)
 
 
 def _checked_table(store: ObjectStore, key: str, listing: SegmentListing) -> bytes:
@@ -353,8 +487,8 @@ def _checked_table(store: ObjectStore, key: str, listing: SegmentListing) -> byt
 Key = TypeVar("Key")
 
 
-def _remember(table: OrderedDict[Key, Result], key: Key, value: Result, count_max: int) -> None:
+def _remember(table: OrderedDict[Key, Result], key: Key, value: Result) -> None:
     table[key] = value
     table.move_to_end(key)
-    if len(table) > count_max:
+    if len(table) > OBJECT_COUNT_MAX:
         table.popitem(last=False)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from operator import methodcaller
+from functools import partial
 from typing import TypeVar
 
 from distlog.cluster.raft.read_index import no_leader
@@ -20,12 +20,15 @@ from distlog.records.partitions import TopicPartition
 from distlog.state.archive import ArchivedSegment
 from distlog.state.topics import Partition
 from distlog.storage.read_plan import FoundRecord, first_not_before
-from distlog.storage.segment import Segment
 from distlog.storage.stored_batch import StoredBatch
 
 Result = TypeVar("Result")
 # The bytes that one step reads on the event loop.
 STEP_SIZE = 1 << 20
+# The first batches usually have the record, so steps in the object store double from this size.
+FIRST_STEP_SIZE = 16 << 10
+# One request searches this many partitions at a time, because each may wait for the object store.
+SEARCH_COUNT_MAX = 32
 
 
 class Searches:
@@ -197,31 +200,23 @@ class Searches:
         start = max(partition.start_offset, listing.base_offset)
         if start >= listing.next_offset:
             return None
-        row = await self._use(
-            partition,
-            archived,
-            lambda each: each.find_time(min(timestamp_ms - each.ahead_ms, archived.last_ms), start),
-        )
-        offset = row.base_offset
+        find = partial(self._remote.find_time, partition, archived, timestamp_ms, start)
+        offset = (await self._downloaded(partition, find)).base_offset
+        size = FIRST_STEP_SIZE
         while offset < listing.next_offset:
-            read = methodcaller("read", offset, STEP_SIZE)
-            batches = await self._use(partition, archived, read, STEP_SIZE)
+            read = partial(self._remote.read, partition, offset, size, archived=archived)
+            batches = await self._downloaded(partition, read)
+            size = min(2 * size, STEP_SIZE)
             found = await self._worker.submit(_first_of, batches, timestamp_ms, start)
             if found is not None:
                 return found
             offset = batches[-1].next_offset
         return None
 
-    async def _use(
-        self,
-        partition: Partition,
-        archived: ArchivedSegment,
-        read: Callable[[Segment], Result],
-        size: int = 0,
-    ) -> Result:
+    async def _downloaded(self, partition: Partition, read: Callable[[], Result]) -> Result:
         while True:
             try:
-                return self._remote.use(partition, archived, read, size)
+                return read()
             except Downloading as downloading:
                 await downloading.wait()
             # The search goes on in local files, which a copied checkpoint may have removed.

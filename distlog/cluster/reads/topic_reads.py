@@ -318,7 +318,7 @@ class TopicReads:
         while True:
             try:
                 batches = await self._read(
-                    partition, offset, size_max, uncommitted, one_record=one_record
+                    partition, offset, size_max, uncommitted, one_record=one_record, waits=waits
                 )
                 if batches:
                     self.served.add(batches)
@@ -336,6 +336,7 @@ class TopicReads:
         uncommitted: bool,
         past_open: bool = False,
         one_record: bool = False,
+        waits: bool = True,
     ) -> list[StoredBatch]:
         """Try a read once, and return no batches if the read must be repeated.
 
@@ -352,7 +353,7 @@ class TopicReads:
         may_hide = not uncommitted and offset >= found.uncleaned_offset
         is_filtered = may_hide and (ranges is not None or end < found.log.next_offset)
         if found.is_remote(offset):
-            batches = self.remote.read(found, offset, size_max)
+            batches = self.remote.read(found, offset, size_max, is_stream=not waits)
         else:
             plan = found.log_at(offset).plan_read(offset, size_max)
             run = plan.run_one if one_record else plan.run

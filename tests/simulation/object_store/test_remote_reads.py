@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from distlog.cluster.maintenance.archiver import describe_segment
-from distlog.cluster.reads import remote_reads
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.records.block import Block
 from distlog.state.archive import Archive
 from distlog.storage.log import Log
 from distlog.storage.segment_files import SegmentLimits
 from distlog.storage.segment_object import object_chunks
+from tests.simulation.object_store.tiered import scale_cache
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
 
@@ -58,7 +58,7 @@ async def read_in_turns(partition_count: int, batch_size: int) -> tuple[float, f
         for number, offset in list(offsets.items()):
             partition = SimpleNamespace(partition_id=number, log_id=number, archive=archive)
             try:
-                batches = remote.read(partition, offset, MIB)
+                batches = remote.read(partition, offset, MIB, is_stream=True)
             except Downloading as downloading:
                 downloads.append(downloading.done)
                 continue
@@ -76,15 +76,14 @@ async def read_in_turns(partition_count: int, batch_size: int) -> tuple[float, f
 
 
 @pytest.mark.parametrize(
-    ("partition_count", "batch_size", "ratio_max"),
-    [(1, MIB // 10, 1), (12, MIB // 10, 1), (70, MIB * 9 // 10, 2.5), (3, 33 * MIB, 1.5)],
+    ("partition_count", "batch_size"),
+    [(1, MIB // 10), (12, MIB // 10), (70, MIB * 9 // 10), (3, 33 * MIB)],
 )
 def test_competing_readers_download_little_twice(
-    partition_count: int, batch_size: int, ratio_max: float, monkeypatch: pytest.MonkeyPatch
+    partition_count: int, batch_size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("RANGE_SIZE", "CACHE_SIZE", "TABLE_RANGE_SIZE", "TABLE_CACHE_SIZE"):
-        monkeypatch.setattr(remote_reads, name, getattr(remote_reads, name) // SCALE)
+    scale_cache(monkeypatch, SCALE)
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         ratio, rate = runner.run(read_in_turns(partition_count, batch_size))
-    assert ratio <= ratio_max
+    assert ratio < 1.05
     assert rate > 1.5 / LATENCY_S, "downloads overlap"

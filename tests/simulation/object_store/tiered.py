@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from distlog.cluster.maintenance.heartbeats import INTERVAL_MIN_S, MISSED_COUNT_MAX
+from distlog.cluster.reads import download_lane, remote_reads
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -32,6 +33,15 @@ def simulated(
 ) -> None:
     stores = dict.fromkeys(("n1", "n2", "n3"), store) | own
     short_journals.simulated(story, seed=seed, replicated_log=SETTINGS, stores=stores)
+
+
+def scale_cache(monkeypatch, scale: int) -> None:
+    """Divide all sizes of the cache of archived records."""
+    for module in (remote_reads, download_lane):
+        for name, size in list(vars(module).items()):
+            # The rows of a table keep their size, so its ranges must too.
+            if "_SIZE" in name and not name.startswith("TABLE_RANGE"):
+                monkeypatch.setattr(module, name, size // scale)
 
 
 def keys(store: FaultyStore) -> list[str]:
