@@ -366,7 +366,8 @@ class QueueAdmin:
     async def reset(
         self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
     ) -> Sequence[OffsetReset]:
-        response = await self._call("ResetQueue", request, deadline)
+        attempt = _attempt("ResetQueue", request)
+        response = await retries.search_at_leader(self._routing, attempt, deadline)
         return [reset_of(each) for each in response.resets]
 
     async def delete(self, group: str, deadline: Deadline) -> None:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from distlog.base.display import printable
 from distlog.cli.admin.topic import topic_name
 from distlog.cli.common.arguments import add_partition_argument
-from distlog.cli.common.connecting import ActionResult
-from distlog.cli.common.terminal import cell, table
+from distlog.cli.common.connecting import SILENCE_MAX_S, ActionResult
+from distlog.cli.common.terminal import cell, print_waiting, table
 from distlog.cli.common.units import MOMENT_WORDS, is_offset, moment_ms, searched_ms
 from distlog.errors import ConfigurationInvalid
 
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
 # `distlog consume --from` accepts these names, too.
 ENDS = {"earliest": "earliest", "start": "earliest", "latest": "latest", "end": "latest"}
 RESET_COLUMNS = ("TOPIC", "PARTITION", "FROM", "TO")
+SEARCHING = "for the search by time, which may read the object store in each partition"
 
 
 def add_reset_arguments(reset: argparse.ArgumentParser, kind: str) -> None:
@@ -54,13 +57,18 @@ def check_reset(namespace: argparse.Namespace) -> None:
 async def run_reset(
     reset_offsets: Callable[..., Awaitable[Sequence[OffsetReset]]], namespace: argparse.Namespace
 ) -> ActionResult:
-    resets = await reset_offsets(
-        namespace.name,
-        **place_of(namespace.to),
-        topic=namespace.topic or "",
-        partitions=[] if namespace.partition is None else [namespace.partition],
-        dry_run=namespace.dry_run,
-    )
+    place = place_of(namespace.to)
+    with ExitStack() as stack:
+        if "timestamp_ms" in place:
+            loop = asyncio.get_running_loop()
+            stack.callback(loop.call_later(SILENCE_MAX_S, print_waiting, SEARCHING).cancel)
+        resets = await reset_offsets(
+            namespace.name,
+            **place,
+            topic=namespace.topic or "",
+            partitions=[] if namespace.partition is None else [namespace.partition],
+            dry_run=namespace.dry_run,
+        )
     fields = {
         "group": namespace.name,
         "dry_run": namespace.dry_run,

@@ -67,7 +67,7 @@ class Groups:
     async def reset(
         self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
     ) -> Sequence[OffsetReset]:
-        response: log_pb2.ResetOffsetsResponse = await retries.at_leader(
+        response: log_pb2.ResetOffsetsResponse = await retries.search_at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.ResetOffsets(request, timeout=timeout_s),
             deadline,

@@ -9,6 +9,9 @@ from distlog.client.transport.placement import read_partition
 from distlog.client.transport.routing import Routing
 from distlog.client.values import TimePosition, offset_in
 
+# A reader searches this many partitions at a time, because each may wait for the object store.
+SEARCH_COUNT_MAX = 16
+
 
 async def search_time(
     routing: Routing,

@@ -23,6 +23,7 @@ from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import Routing
 from distlog.errors import (
     DistlogError,
+    ObjectStoreFailed,
     OutcomeUnknown,
     Unreachable,
 )
@@ -116,6 +117,26 @@ async def at_leader(
         if not is_retried(error) or not deadline.allows(pause_s):
             raise unknown or routing.with_shard_named(error)
         await asyncio.sleep(pause_s)
+
+
+async def search_at_leader(
+    routing: Routing, call: Callable[[RemoteNode, float], Awaitable[Response]], deadline: Deadline
+) -> Response:
+    """As `at_leader`, for a call that may search the object store for longer than one attempt.
+
+    An attempt that follows a failure of the store gets all the time that is left.  Other attempts
+    stay short, so that a leader that hangs does not use up the deadline.
+    """
+    is_store_slow = False
+
+    def failed(error: DistlogError) -> None:
+        nonlocal is_store_slow
+        is_store_slow = isinstance(error, ObjectStoreFailed)
+
+    def attempt(node: RemoteNode, timeout_s: float) -> Awaitable[Response]:
+        return call(node, deadline.remaining_s() if is_store_slow else timeout_s)
+
+    return await at_leader(routing, attempt, deadline, failed=failed)
 
 
 async def change(

@@ -12,8 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
+from functools import partial
 
 from distlog.base.shard_roles import CONTROLLER
+from distlog.base.task_group import map_concurrently
 from distlog.cluster.queues.capacity import CLOCK_SKEW_MS
 from distlog.cluster.queues.changes import (
     CheckNewTopic,
@@ -21,6 +23,7 @@ from distlog.cluster.queues.changes import (
     start_on_shards,
     start_queue,
 )
+from distlog.cluster.reads.searches import SEARCH_COUNT_MAX
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
@@ -110,15 +113,17 @@ class Starts:
             each.partition_id: each.name for each in topic.partitions if each.shard != CONTROLLER
         }
         committed = settings.reads_committed
-        cursors = []
-        for each in list(topic.own_partitions):
-            if settings.start_age_ms == LATEST:
-                cursor = self._attachment.state.readable_end(each, committed=committed)
-            elif start.timestamp_ms is None:
-                cursor = each.start_offset
-            else:
-                cursor = (await self._reads.offset_for_time(each.name, start.timestamp_ms)).offset
-            cursors.append((each.partition_id, cursor))
+        own = list(topic.own_partitions)
+        if settings.start_age_ms == LATEST:
+            end_of = partial(self._attachment.state.readable_end, committed=committed)
+            offsets = list(map(end_of, own))
+        elif start.timestamp_ms is None:
+            offsets = [each.start_offset for each in own]
+        else:
+            search = partial(self._reads.offset_for_time, timestamp_ms=start.timestamp_ms)
+            found = await map_concurrently(search, [each.name for each in own], SEARCH_COUNT_MAX)
+            offsets = [each.offset for each in found]
+        cursors = [(each.partition_id, offset) for each, offset in zip(own, offsets, strict=True)]
         if not foreign:
             await start_queue(
                 self._attachment, self._writes, StartQueue(name, tuple(cursors)), check

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import socket
+import threading
 from pathlib import Path
 
 import pytest
@@ -132,6 +133,36 @@ async def test_booted_copy_and_its_original_report_each_other(make_cluster, stor
         assert f"Its leader is n1 at {other.address}" in " ".join(doctor.output.decode().split())
     async with Client(original.addresses) as client:
         assert await read(client) == VALUES
+
+
+async def test_reset_says_that_it_waits_and_names_the_store(make_cluster, monkeypatch):
+    monkeypatch.setattr("tests.system.commands.without_waiting", str)
+    hangs = threading.Event()
+
+    def hang(request):
+        if hangs.is_set() and "/0/" in request.key:
+            request.server.ended.wait()
+
+    with S3Double(hang) as server:
+        cluster = make_cluster(["n1"], "--object-store", server.url, *QUICK)
+        node = cluster["n1"]
+        node.variables = dict(KEYS)
+        cluster.start()
+
+        async def is_moved():
+            return len(list(node.data_dir.glob("groups/0/topics/*/*.log"))) == 2
+
+        async with Client(cluster.addresses) as client:
+            await archived(client, "events")
+        await until(is_moved, "the node drops its copies")
+        hangs.set()
+        flags = ("--topic", "events", "--to", "2020-01-01T00:00:00Z", "--timeout", "4")
+        failed = await run("group", "reset", "replay", *flags, "--server", node.address)
+    said = " ".join(failed.errors.split())
+    assert failed.status != 0
+    assert "waiting for the search by time" in said
+    assert "object store s3://" in said
+    assert "nothing was reset" in said
 
 
 def test_runbook_saves_lost_history(make_cluster, store_url, tmp_path):

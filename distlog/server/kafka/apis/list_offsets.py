@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
+from distlog.base.task_group import map_concurrently
+from distlog.cluster.reads.searches import SEARCH_COUNT_MAX
 from distlog.cluster.reads.status import Consistency
 from distlog.errors import DistlogError
 from distlog.records.partitions import TopicPartition
@@ -37,6 +41,8 @@ LAST_ARCHIVED = -5
 FIRST_UNARCHIVED = -6
 UNKNOWN = -1
 READ_COMMITTED = 1
+# The error code, the timestamp and the offset.
+Found = tuple[int, int, int]
 
 
 async def list_offsets(
@@ -45,12 +51,18 @@ async def list_offsets(
     access = request.access()
     code_of_all = await leader_code(context)
     refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
+    uncommitted = body.isolation_level != READ_COMMITTED
     topics = []
     async for topic in paced(body.topics):
         refusal = None if code_of_all else refusal_of(topic.name, access)
         partitions = []
         counts = Counter(each.partition_index for each in topic.partitions)
-        async for each in paced({p.partition_index: p for p in topic.partitions}.values()):
+        wanted = {each.partition_index: each for each in topic.partitions}.values()
+        find = partial(_find, context, topic.name, uncommitted=uncommitted)
+        searched = {}
+        if not refusal and not code_of_all:
+            searched = await _search_history(context, topic.name, wanted, find)
+        async for each in paced(wanted):
             code = refusal.code if refusal else code_of_all
             timestamp = UNKNOWN
             offset = UNKNOWN
@@ -58,12 +70,10 @@ async def list_offsets(
                 code = code or Code.INVALID_REQUEST
             try:
                 if not code:
-                    code, timestamp, offset = await _find(
-                        context,
-                        topic.name,
-                        each,
-                        uncommitted=body.isolation_level != READ_COMMITTED,
-                    )
+                    found = searched.get(each.partition_index) or await find(each)
+                    if isinstance(found, DistlogError):
+                        raise found
+                    code, timestamp, offset = found
             except DistlogError as error:
                 code = code_of(await refusals.confirmed(error))
             # The response leaves out the record's leader epoch, which clients do not need.
@@ -79,10 +89,37 @@ async def list_offsets(
     return ListOffsetsResponse(topics=topics)
 
 
+async def _search_history(
+    context: KafkaContext,
+    topic: str,
+    wanted: Iterable[ListOffsetsPartition],
+    find: Callable[[ListOffsetsPartition], Awaitable[Found]],
+) -> dict[int, Found | DistlogError]:
+    """Run the searches that may need the object store, several at a time."""
+
+    def may_download(each: ListOffsetsPartition) -> bool:
+        if each.partition_index < 0 or (each.timestamp < 0 and each.timestamp != LATEST):
+            return False
+        try:
+            extent = context.log.reads.extent(TopicPartition(topic, each.partition_index))
+        except DistlogError:
+            return False
+        return extent.start_offset < extent.remote_end
+
+    async def search(each: ListOffsetsPartition) -> tuple[int, Found | DistlogError]:
+        try:
+            return each.partition_index, await find(each)
+        except DistlogError as error:
+            return each.partition_index, error
+
+    slow = [each async for each in paced(wanted) if may_download(each)]
+    return dict(await map_concurrently(search, slow, SEARCH_COUNT_MAX)) if slow else {}
+
+
 async def _find(
     context: KafkaContext, topic: str, wanted: ListOffsetsPartition, *, uncommitted: bool
-) -> tuple[int, int, int]:
-    """Return the error code, the timestamp and the offset.  Raises DistlogError."""
+) -> Found:
+    """Answer for one partition.  Raises DistlogError."""
     if wanted.partition_index < 0:
         return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
     log = TopicPartition(topic, wanted.partition_index)

@@ -1,0 +1,199 @@
+"""How much each kind of reader downloads, and resets to a time in many archived partitions."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime
+
+import pytest
+
+from distlog.cluster.replica.cluster_level import ANSWER_TIME_S
+from distlog.errors import GroupNotEmpty, ObjectStoreFailed
+from distlog.node.embedded.channel import InProcessChannel
+from distlog.server.grpc import reset_targets
+from tests.compat.kafka_parity.scenarios import listing
+from tests.simulation.object_store.replays import (
+    FAST,
+    SAMPLE_COUNT,
+    SLOW,
+    TOPIC,
+    History,
+    Pace,
+    Shape,
+    call,
+    with_history,
+)
+from tests.simulation.object_store.tiered import scale_cache
+from tests.support.simulated_client import client_of
+
+# A store on which the search of one partition takes 0.4 s.
+DISTANT = Pace(0.2, 80e6)
+
+
+@pytest.fixture
+def small_cache(monkeypatch):
+    scale_cache(monkeypatch, 16)
+
+
+@pytest.mark.parametrize(
+    "shape", [Shape(1, 100, 10), Shape(100, 1, 10), Shape(40, 30, 1)], ids=["one", "many", "small"]
+)
+def test_backlog_is_downloaded_about_once(shape, small_cache):
+    async def story(history):
+        for reader in (History.queue, History.slow_queue, History.slow_group, History.slow_kafka):
+            cost = await history.measure(reader, SLOW)
+            assert cost.downloaded_size < 1.5 * shape.size, reader.__name__
+        for reader in (History.queue, History.group, History.kafka, History.table):
+            cost = await history.measure(reader, SLOW)
+            assert cost.downloaded_size < 1.5 * shape.size, reader.__name__
+            in_series_s = shape.size / 100_000 * SLOW.latency_s
+            assert cost.time_s < in_series_s / 3, reader.__name__
+
+    with_history(shape, story)
+
+
+def test_single_reads_download_only_their_batches():
+    shape = Shape(1, 200, 10)
+
+    async def story(history):
+        for reader in (History.reads_by_offset, History.searches_by_time):
+            cost = await history.measure(reader, FAST)
+            assert cost.downloaded_size < 1.5 * SAMPLE_COUNT * shape.batch_size
+
+    with_history(shape, story)
+
+
+def test_due_jobs_of_one_partition_are_downloaded_together(small_cache, monkeypatch):
+    # No job stays in the queue's own memory until it is due.
+    monkeypatch.setattr("distlog.cluster.queues.record_cache.PICKS_SIZE_MAX", 1 << 20)
+    monkeypatch.setattr("tests.simulation.object_store.replays.DELAY_MS", 60_000)
+    monkeypatch.setattr("tests.simulation.object_store.replays.DUE_SPAN_MS", 1000)
+    shape = Shape(1, 500, 1, 20_000)
+
+    async def story(history):
+        cost = await history.measure(History.due_jobs, SLOW)
+        assert cost.downloaded_size < 3 * shape.size
+        assert cost.time_s < shape.batch_count * SLOW.latency_s / 2
+
+    with_history(shape, story)
+
+
+def test_worker_of_one_partition_need_not_wait_for_absent_workers():
+    shape = Shape(40, 2, 2, 4000)
+
+    async def story(history):
+        history.use_store(SLOW)
+        queues = history.log.queues
+        await history.log.queue_admin.configure("q", {"share.auto.offset.reset": "earliest"})
+        member = await queues.join("q", "worker", [TOPIC], subject="", session_s=60)
+        # This take gives all turns to the first partitions, and leaves their jobs there.
+        assert await queues.take(member, count_max=1, size_max=1, wait_s=1)
+        last = history.log.reads.partition_ids(TOPIC)[-1:]
+        assert await queues.take(member, count_max=1, size_max=1, wait_s=6, partition_ids=last)
+
+    with_history(shape, story)
+
+
+def time_of_second_batch(history):
+    return history.times_ms[0, history.shape.record_count]
+
+
+@pytest.fixture
+def deadlines(monkeypatch):
+    """Let resets know the deadlines of their calls, which gRPC sends and simulated calls lack."""
+    ends = []
+    unary_unary = InProcessChannel.unary_unary
+
+    def noting_deadlines(channel, path, *arguments, **options):
+        send = unary_unary(channel, path, *arguments, **options)
+
+        def noting(request, **options):
+            ends.append(asyncio.get_running_loop().time() + options["timeout"])
+            return send(request, **options)
+
+        return noting if "/Reset" in path else send
+
+    def time_left_s():
+        return ends[-1] - asyncio.get_running_loop().time() - ANSWER_TIME_S
+
+    monkeypatch.setattr(InProcessChannel, "unary_unary", noting_deadlines)
+    monkeypatch.setattr(reset_targets, "time_left_s", time_left_s)
+
+
+@pytest.mark.parametrize(
+    ("count", "pace"), [(100, Pace(2, 80e6)), pytest.param(1000, DISTANT, marks=pytest.mark.full)]
+)
+def test_reset_to_a_time_outlasts_the_deadline_of_a_write(count, pace, deadlines):
+    shape = Shape(count, 2, 1, 4000)
+
+    async def story(history):
+        options = {"timestamp_ms": time_of_second_batch(history), "topic": TOPIC}
+        await history.log.queue_admin.configure("q", {"share.auto.offset.reset": "earliest"})
+        await asyncio.sleep(60)
+        async with client_of(history.cluster) as client:
+            for reset, name in ((client.reset_group, "g"), (client.reset_queue, "q")):
+                history.use_store(pace)
+                began_at = history.cluster.loop.time()
+                resets = await reset(name, **options)
+                assert history.cluster.loop.time() - began_at > 10
+                assert [each.new_offset for each in resets] == [1] * shape.partition_count
+            group = await client.describe_group("g")
+            assert {each.offset for each in group.partitions} == {1}
+
+    with_history(shape, story)
+
+
+def test_other_searches_of_many_partitions_overlap():
+    shape = Shape(64, 2, 1, 4000)
+
+    async def story(history):
+        time_ms = time_of_second_batch(history)
+        loop = history.cluster.loop
+        connection = await history.ports.connect(history.cluster.leader())
+
+        async def by_kafka():
+            wanted = listing({TOPIC: list(range(shape.partition_count))}, time_ms)
+            response = await call(connection, "ListOffsets", 11, wanted)
+            return [each["offset"] for each in response["topics"][0]["partitions"]]
+
+        async def by_consumer():
+            start = {"start": datetime.fromtimestamp(time_ms / 1000, UTC), "end": "latest"}
+            async with (
+                client_of(history.cluster) as client,
+                client.consume(TOPIC, **start) as found,
+            ):
+                return [each.offset async for each in found if each.offset < 2]
+
+        for search in (by_kafka, by_consumer):
+            history.use_store(DISTANT)
+            began_at = loop.time()
+            assert await search() == [1] * shape.partition_count
+            assert loop.time() - began_at < 3
+
+    with_history(shape, story)
+
+
+@pytest.mark.parametrize("pace", [Pace(6, 80e6), Pace(1000, 80e6)], ids=["slow", "hanging"])
+def test_failed_reset_names_the_store_and_changes_nothing(pace, deadlines):
+    async def story(history):
+        history.use_store(pace)
+        async with client_of(history.cluster) as client:
+            with pytest.raises(ObjectStoreFailed, match="memory://history"):
+                await client.reset_group("g", timestamp_ms=1, topic=TOPIC)
+            assert not await client.list_groups()
+
+    with_history(Shape(100, 1, 1, 4000), story)
+
+
+def test_reset_is_refused_if_a_member_joins_during_its_search():
+    async def story(history):
+        history.use_store(Pace(2, 80e6))
+        async with client_of(history.cluster) as client:
+            reset = asyncio.ensure_future(client.reset_group("g", timestamp_ms=1, topic=TOPIC))
+            await asyncio.sleep(0.1)
+            async with client.consume(TOPIC, group="g") as member:
+                assert (await anext(member)).offset == 0
+                with pytest.raises(GroupNotEmpty):
+                    await reset
+
+    with_history(Shape(1, 1, 1, 4000), story)
