@@ -9,4 +9,6 @@ compaction       the disk size of a compacted topic; the speed and memory of the
 journal_disk     large writes to slow disks, with and without `--journal-dir`
 tiered           tiered storage on three nodes
 backup_memory    the peak memory of `distlog backup`, for each provider of buckets
+backup_rates     the rates of backup, verify and restore, with a bucket that takes time
+replay           what each kind of reader downloads from an object store, on virtual time
 """

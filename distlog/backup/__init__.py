@@ -10,6 +10,7 @@ A backup is a checkpoint of each shard, the segments that these need, and one ma
     isolation                  cuts a restored shard off from the cluster that was backed up
     download, salvage          fetch a backup's segments; save the intact parts of damaged segments
     history                    puts objects back that a running cluster's object store has lost
+    transfers                  keeps several requests to a store in flight
     prune                      deletes old backups
     leases                     keep a prune from running beside a backup or a restore
     repository                 the backups at one URL: reads, writes and checks objects
@@ -23,7 +24,7 @@ Invariants
 - The raft indexes order the backups of a cluster.  No deletion depends on their times.
 - Everything in a store is untrusted input.  No path or key is read from the store: all are built
   from checked numbers.
-- Memory holds the checkpoint and the list of segments, but never a segment.
+- Memory holds the checkpoint, the list of segments, and the limited buffers of `transfers`.
 
 Deliberately absent: encryption, which stores offer, and compression, which producers offer.
 """

@@ -9,11 +9,13 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from distlog.backup.download import copy_object
 from distlog.backup.leases import BACKUP, Lease
 from distlog.backup.manifest import segment_key
 from distlog.backup.repository import Meter, Offsets, Progress, Repository
+from distlog.backup.transfers import COPY_BUFFER_SIZE, Transfers, buffer_size
 from distlog.base.object_store.interface import ObjectStore, is_intact
 from distlog.cluster.maintenance.inventory import LostSegment, lost_segments
 from distlog.errors import ObjectStoreFailed
@@ -59,18 +61,24 @@ def restore_history(
     meter = Meter(progress, sum(segment_sizes))
     cluster_ids = repository.cluster_ids()
     restored = set()
+    transfers = Transfers(repository.transfer_count)
+    store = transfers.stoppable(repository.store)
+
+    def put_back(segment: LostSegment) -> None:
+        # Check the backup's copy first: a damaged copy must not replace what the store still has.
+        key = next(_intact_copies(store, cluster_ids, segment), None)
+        if key:
+            copy_object(store, key, segment.row.listing, transfers.stoppable(history), segment.key)
+            restored.add(segment.key)
+        meter.advance(sum(segment.row.listing.sizes))
+
     with contextlib.ExitStack() as stack:
         for cluster_id in cluster_ids:
             lease = Lease(repository, cluster_id, BACKUP, now)
             stack.enter_context(lease.held_if_possible(lease_refused))
-        for segment in lost:
-            # Check the backup's copy first: a damaged copy must not replace what the store still
-            # has.
-            key = next(_intact_copies(repository.store, cluster_ids, segment), None)
-            if key:
-                copy_object(repository.store, key, segment.row.listing, history, segment.key)
-                restored.add(segment.key)
-            meter.advance(sum(segment.row.listing.sizes))
+        with transfers:
+            for segment, size in zip(lost, segment_sizes, strict=True):
+                transfers.start(partial(put_back, segment), buffer_size(size, COPY_BUFFER_SIZE))
     # Retention may have removed segments meanwhile.  They are no loss.
     archives = decode_archives(current_state().sections.get(ARCHIVES, ()))
     result = HistoryResult()

@@ -6,9 +6,11 @@ All calls block.
 from __future__ import annotations
 
 import struct
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from distlog.backup.manifest import (
     FORMAT,
@@ -26,6 +28,7 @@ from distlog.backup.manifest import (
     segment_key,
     state_key,
 )
+from distlog.backup.transfers import READ_BUFFER_SIZE, Transfers, buffer_size
 from distlog.base.display import printable
 from distlog.base.object_store.endpoints import CHECK_ENDPOINT
 from distlog.base.object_store.interface import (
@@ -99,9 +102,17 @@ class Repository:
     Every method raises ObjectStoreFailed.  `is_damage` distinguishes a bad object from a bad store.
     """
 
-    def __init__(self, store: ObjectStore, retry_policy: RetryPolicy | None = None) -> None:
-        """Wrap a store.  Pass the same `retry_policy` that the store was opened with."""
+    def __init__(
+        self, store: ObjectStore, retry_policy: RetryPolicy | None = None, transfer_count: int = 1
+    ) -> None:
+        """Wrap a store.
+
+        Args:
+            retry_policy: The one that the store was opened with.
+            transfer_count: The most segments to transfer at a time.  More than one needs threads.
+        """
         self.store = store
+        self.transfer_count = transfer_count
         self.retry_policy = retry_policy or RetryPolicy()
 
     def damaged(self, key: str, problem: str) -> ObjectStoreFailed:
@@ -291,40 +302,51 @@ class Repository:
         return found
 
     def _problems_of(self, manifest: Manifest, shard: int, meter: Meter) -> list[str]:
-        found = []
+        found: dict[LogSegment, str] = {}
         try:
             contents = self.contents(manifest, shard)
         except ObjectStoreFailed as error:
             if not is_damage(error):
                 raise
             return [error.problem]
-        for segment in contents.segments:
+        transfers = Transfers(self.transfer_count)
+        stoppable = Repository(transfers.stoppable(self.store))
+
+        def check(segment: LogSegment) -> None:
             try:
                 if digest := contents.remains.get(segment):
-                    self.check_remains(manifest.cluster_id, digest, meter.advance)
+                    stoppable.check_remains(manifest.cluster_id, digest, meter.advance)
                 else:
                     key = contents.key_of(segment)
-                    check_object(self.store, key, segment.listing, meter.advance)
+                    check_object(stoppable.store, key, segment.listing, meter.advance)
             except ObjectStoreFailed as error:
                 if not is_damage(error):
                     raise
                 offsets = range(segment.listing.base_offset, segment.listing.next_offset)
                 place = Offsets.of(contents.image, segment.log_id, offsets)
-                found.append(f"{error.problem} ({place})")
-        return found
+                found[segment] = f"{error.problem} ({place})"
+
+        with transfers:
+            for segment in contents.segments:
+                transfers.start(
+                    partial(check, segment), buffer_size(segment.size, READ_BUFFER_SIZE)
+                )
+        return [found[segment] for segment in contents.segments if segment in found]
 
 
 class Meter:
-    """Counts bytes for a progress bar."""
+    """Counts bytes for a progress bar, from any thread."""
 
     def __init__(self, progress: Progress, total: int) -> None:
         self._progress = progress
         self._total = total
         self._done = 0
+        self._lock = threading.Lock()
 
     def advance(self, size: int) -> None:
-        self._done += size
-        self._progress(self._done, self._total)
+        with self._lock:
+            self._done += size
+            self._progress(self._done, self._total)
 
 
 def is_from_the_future(manifest: Manifest) -> bool:

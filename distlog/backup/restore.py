@@ -24,6 +24,7 @@ from distlog.backup.manifest import Manifest, is_complete
 from distlog.backup.repository import Contents, Meter, Progress, Repository
 from distlog.backup.salvage import Salvage
 from distlog.backup.selection import selected, with_marks, with_replacements
+from distlog.backup.transfers import COPY_BUFFER_SIZE, READ_BUFFER_SIZE, Transfers, buffer_size
 from distlog.base.disk import Disk
 from distlog.base.display import size_text
 from distlog.base.levels import TRANSACTIONS_LEVEL
@@ -203,7 +204,8 @@ def _fetch(
     progress: Progress,
 ) -> set[LogSegment]:
     """Copy all segments to their places.  Return the damaged segments, if the target skips them."""
-    store = repository.store
+    transfers = Transfers(repository.transfer_count)
+    store = transfers.stoppable(repository.store)
     disk = target.disk
     local, archived = _divide(contents, target)
     kept = keep_downloads(disk, directory, local)
@@ -223,18 +225,24 @@ def _fetch(
                 raise
             damaged.add(segment)
 
-    for segment in archived:
+    def copy(segment: LogSegment) -> None:
         assert target.history is not None
+        history = transfers.stoppable(target.history)
         with noting_damage(segment) as key:
-            copy_object(
-                store, key, segment.listing, target.history, _history_key(directory, segment)
-            )
+            copy_object(store, key, segment.listing, history, _history_key(directory, segment))
         meter.advance(segment.size)
-    for segment in local:
+
+    def fetch(segment: LogSegment) -> None:
         with noting_damage(segment) as key:
             download(
                 store, key, segment.listing, disk, directory.partition_path(segment.log_id), meter
             )
+
+    with transfers:
+        for segment in archived:
+            transfers.start(partial(copy, segment), buffer_size(segment.size, COPY_BUFFER_SIZE))
+        for segment in local:
+            transfers.start(partial(fetch, segment), buffer_size(segment.size, READ_BUFFER_SIZE))
     return damaged
 
 

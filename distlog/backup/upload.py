@@ -13,11 +13,13 @@ missing.
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import cast
 
 import msgspec
 
@@ -47,10 +49,12 @@ from distlog.backup.node_stream import (
 )
 from distlog.backup.repository import Meter, Progress, Repository, segment_objects
 from distlog.backup.segment_repair import SegmentRepair
+from distlog.backup.transfers import COPY_BUFFER_SIZE, Transfers, buffer_size, read_ahead
 from distlog.base.object_store.interface import (
     DAMAGED,
     UNAVAILABLE,
     Chunks,
+    ObjectStore,
     RetryPolicy,
     is_damage,
     is_intact,
@@ -79,6 +83,21 @@ GIVING_WAY_S = 5.0
 OVERTAKEN_COUNT_MAX = 5
 # One failed check of an upload proves nothing: a transfer, a write or a read may have gone wrong.
 PUT_COUNT_MAX = 2
+# Segments up to this size wait in memory, so that several can be uploaded at a time.
+BUFFERED_SEGMENT_SIZE_MAX = 16 << 20
+
+
+class _InMemory:
+    """The part of `ObjectStore` that reads, with the same bytes under every key."""
+
+    url = "(memory)"
+    endpoint_advice = ""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+
+    def get(self, _key: str, position: int, size: int) -> bytes:
+        return self._data[position : position + size]
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +158,8 @@ class Upload:
     absent: dict[int, DistlogError] = field(default_factory=dict)
     # The segments that this run has read back, by the cluster id of their shard.
     _checked: dict[str, set[LogSegment]] = field(default_factory=dict)
+    # Held by the transfer that adds to `uploaded_size`.
+    _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def from_any(
         self,
@@ -221,9 +242,13 @@ class Upload:
         cluster_id = head.shard_ids.get(CONTROLLER, head.cluster_id)
         lease = Lease(self.repository, cluster_id, BACKUP, self.now)
 
+        own_thread = threading.current_thread()
+
         def stay_alive() -> None:
-            keep_streams()
-            lease.renew()
+            # Transfers call this too, but the streams and the lease belong to one thread.
+            if threading.current_thread() is own_thread:
+                keep_streams()
+                lease.renew()
 
         with (
             retry_policy.while_waiting(keep_streams),
@@ -298,7 +323,6 @@ class Upload:
 
         Returns the shard's segments, and the digests of those that are remains of damaged ones.
         """
-        store = self.repository.store
         retry_policy = self.repository.retry_policy
         stream = shard.stream
         segments = shard.segments
@@ -335,28 +359,33 @@ class Upload:
                 meter.advance(len(chunk))
                 yield chunk
 
-        for number in due:
-            key = keys[number]
-            segment = segments[number]
-            check = partial(check_object, store, key, segment.listing, lambda _: stay_alive())
-            try:
-                # An interrupted backup may have stored the object without checking it.  Or the
-                # object was checked earlier, and the store's listing has left it out.
-                may_exist = key in stored or key in checked
-                if may_exist and is_intact(check):
-                    meter.advance(segment.size)
-                else:
-                    self._put_checked(key, Chunks(partial(chunks, number)), segment.size, check)
-                read_back.add(segment)
-            except SegmentDeleted:
-                is_overtaken = True
-            except SegmentDamaged as damage:
-                damages.append(str(damage))
-                if repair is not None:
-                    del final[segment.log_id, segment.listing.base_offset]
-                    for each in repair.save(segment, partial(stream.remains, number, retry_policy)):
-                        final[each.log_id, each.listing.base_offset] = each
-            stream.skip([number])
+        with Transfers(self.repository.transfer_count, stay_alive) as transfers:
+            for number in due:
+                key = keys[number]
+                segment = segments[number]
+                note_checked = partial(read_back.add, segment)
+                try:
+                    # An interrupted backup may have stored the object without checking it.  Or the
+                    # object was checked earlier, and the store's listing has left it out.
+                    may_exist = key in stored or key in checked
+                    if may_exist and is_intact(self._check, key, segment, stay_alive):
+                        meter.advance(segment.size)
+                        note_checked()
+                    else:
+                        source = Chunks(partial(chunks, number))
+                        self._write_segment(
+                            key, segment, source, transfers, stay_alive, note_checked
+                        )
+                except SegmentDeleted:
+                    is_overtaken = True
+                except SegmentDamaged as damage:
+                    damages.append(str(damage))
+                    if repair is not None:
+                        del final[segment.log_id, segment.listing.base_offset]
+                        read_remains = partial(stream.remains, number, retry_policy)
+                        for each in repair.save(segment, read_remains):
+                            final[each.log_id, each.listing.base_offset] = each
+                stream.skip([number])
         if is_overtaken:
             raise SegmentDeleted
         if damages and repair is None:
@@ -365,6 +394,46 @@ class Upload:
         self.damages += damages
         remains = repair.remains if repair else {}
         return list(final.values()), remains
+
+    def _write_segment(
+        self,
+        key: str,
+        segment: LogSegment,
+        chunks: Chunks,
+        transfers: Transfers,
+        stay_alive: Callable[[], None],
+        note_checked: Callable[[], None],
+    ) -> None:
+        """Write a segment and read it back.  A small one may still be on its way afterwards.
+
+        The node releases a segment when the next is read.  So only a segment that is intact in
+        memory can be left to a transfer: any other may need the node for a retry or a repair.
+        """
+        check = partial(self._check, key, segment, stay_alive)
+
+        def write(source: Chunks) -> None:
+            self._put_checked(key, source, segment.size, check)
+            note_checked()
+
+        def write_from(memory: ObjectStore) -> None:
+            try:
+                write(Chunks(partial(read_chunks, memory, key, segment.size)))
+            except SegmentDamaged as damage:
+                raise ObjectStoreFailed(self.repository.store.url, DAMAGED, str(damage)) from None
+
+        if self.repository.transfer_count > 1 and segment.size <= BUFFERED_SEGMENT_SIZE_MAX:
+            memory = transfers.stoppable(cast(ObjectStore, _InMemory(b"".join(chunks))))
+            if is_intact(check_object, memory, key, segment.listing):
+                size = buffer_size(segment.size, COPY_BUFFER_SIZE)
+                transfers.start(partial(write_from, memory), size)
+                return
+        write(chunks)
+
+    def _check(self, key: str, segment: LogSegment, stay_alive: Callable[[], None]) -> None:
+        store = self.repository.store
+        is_concurrent = self.repository.transfer_count > 1
+        read_ranges = partial(read_ahead, store, stay_alive) if is_concurrent else None
+        check_object(store, key, segment.listing, lambda _: stay_alive(), read_ranges)
 
     def _segment_repair(self, shard: _Pulled, destination: _Destination) -> SegmentRepair:
         cluster_id = destination.cluster_id
@@ -475,5 +544,6 @@ class Upload:
                 yield chunk
 
         self.repository.store.put(key, Chunks(counted))
-        self.uploaded_size += size
+        with self._lock:
+            self.uploaded_size += size
         return crc32

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import cast
 
 from distlog.base.disk import Disk
-from distlog.base.object_store.interface import ObjectStore, damaged_object
+from distlog.base.object_store.interface import RANGE_SIZE, ObjectStore, damaged_object, read_chunks
 from distlog.storage.listing import SegmentListing, first_fault
 from distlog.storage.segment import Segment, SegmentCache
 from distlog.storage.segment_files import TABLE
@@ -16,6 +17,8 @@ from distlog.storage.segment_object import Part, parts_of
 # read(part, position, size) returns bytes of the object.
 # The position counts from the start of the object.
 ReadObject = Callable[[Part, int, int], bytes]
+# read_ranges(key, size, position) yields these bytes of an object, in ranges of RANGE_SIZE.
+ReadRanges = Callable[[str, int, int], Iterator[bytes]]
 
 
 def remote_segment(key: str, listing: SegmentListing, ahead_s: int, read: ReadObject) -> Segment:
@@ -33,18 +36,30 @@ def check_object(
     key: str,
     listing: SegmentListing,
     advance: Callable[[int], None] = lambda _size: None,
+    read_ranges: ReadRanges | None = None,
 ) -> None:
     """Read the object of a segment, and check every byte.  Blocks.  Raises ObjectStoreFailed.
 
     Args:
         advance: Called with the size of each read.
+        read_ranges: Replaces `read_chunks`.
     """
+    object_size = sum(listing.sizes)
+    read_ranges = read_ranges or partial(read_chunks, store)
+    if object_size <= RANGE_SIZE:
+        whole = _ForwardReader(read_ranges(key, object_size, 0), 0)
+        readers = dict.fromkeys(parts_of(listing), whole)
+    else:
+        readers = {
+            part: _ForwardReader(read_ranges(key, part.size, part.position), part.position)
+            for part in parts_of(listing)
+        }
     table_crc32 = 0
     table_end = 0
 
     def read(part: Part, position: int, size: int) -> bytes:
         nonlocal table_crc32, table_end
-        data = store.get(key, position, size)
+        data = readers[part].read(position, size) or store.get(key, position, size)
         if part.suffix == TABLE and position == table_end:
             table_crc32 = zlib.crc32(data, table_crc32)
             table_end = position + size
@@ -55,6 +70,30 @@ def check_object(
         raise damaged_object(store.url, key, f"at offset {fault.offset}: {fault.problem}")
     if table_crc32 != listing.table_crc32:
         raise damaged_object(store.url, key, "it holds another segment")
+
+
+class _ForwardReader:
+    """Serves the many small reads of a scan from a few large requests."""
+
+    def __init__(self, chunks: Iterator[bytes], position: int) -> None:
+        self._chunks = chunks
+        # The last chunk, and its position in the object.
+        self._chunk = b""
+        self._position = position
+
+    def read(self, position: int, size: int) -> bytes | None:
+        """Return the bytes at a position; None if they lie before the last chunk."""
+        if position < self._position:
+            return None
+        views = []
+        while True:
+            start = max(0, position - self._position)
+            end = position + size - self._position
+            views.append(memoryview(self._chunk)[start:end])
+            if end <= len(self._chunk):
+                return b"".join(views)
+            self._position += len(self._chunk)
+            self._chunk = next(self._chunks)
 
 
 def object_disk(listing: SegmentListing, read: ReadObject) -> Disk:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 from distlog.backup.manifest import CLUSTER_ID, NAME, Manifest, is_complete
 from distlog.backup.prune import prune
 from distlog.backup.repository import Offsets, Repository, is_from_the_future
+from distlog.backup.transfers import TRANSFER_COUNT_MAX
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text, time_text
 from distlog.base.object_store.endpoints import CHECK_ENDPOINT
@@ -170,7 +171,7 @@ def open_repository(url: str, *, adds_backup: bool = False) -> Repository:
     store = open_store(
         url, disk, os.environ, retry_policy=retry_policy, has_backups=True, warn=print_remark
     )
-    return Repository(store, retry_policy)
+    return Repository(store, retry_policy, TRANSFER_COUNT_MAX)
 
 
 def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: str) -> None:

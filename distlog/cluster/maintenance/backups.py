@@ -14,6 +14,7 @@ of that segment fails.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 from bisect import bisect_left
@@ -42,6 +43,8 @@ BACKUP_COUNT_MAX = 2
 # The limits on the bytes and on the segments in one response.
 PART_SIZE = 2 << 20
 PAGE_COUNT = 1000
+# A backup downloads this many parts of an archived segment at a time.
+DOWNLOAD_COUNT = 4
 
 
 class _Source(NamedTuple):
@@ -63,7 +66,7 @@ class Backups:
         """Begin without backups.  `replica` raises NoLeader while the node has no state."""
         self._replica = replica
         self._interfaces = interfaces
-        self.workers = StoreWorkers(interfaces.make_worker, BACKUP_COUNT_MAX)
+        self.workers = StoreWorkers(interfaces.make_worker, BACKUP_COUNT_MAX * DOWNLOAD_COUNT)
         self.open_count = 0
         # The instant of the last backup that a caller has completed from this process, or 0.
         self.completed_ms = 0
@@ -115,6 +118,8 @@ class FrozenState:
         self._pinned: dict[int, Log] = {}
         # The numbers of the archived segments whose local copies have proved damaged.
         self._read_from_store: set[int] = set()
+        # The downloads of the parts that the caller will read next, by segment and position.
+        self._downloads: dict[tuple[int, int], asyncio.Future[bytes]] = {}
         # The segments before this number are listed.
         self._listed_count = 0
         # The segments before this number cannot be read any more.
@@ -170,6 +175,7 @@ class FrozenState:
     def release(self) -> None:
         """Unpin all files."""
         self._pass(len(self._sources))
+        _discard(self._downloads)
 
     def _pass(self, number: int) -> None:
         self.skip(range(self._passed_count, number))
@@ -231,7 +237,27 @@ class FrozenState:
                 self._read_from_store.add(number)
         if self._store is None:
             raise no_store()
-        return await self._workers.submit(self._store.get, source.key, position, size)
+        return await self._download(self._store, number, position)
+
+    async def _download(self, store: ObjectStore, number: int, position: int) -> bytes:
+        """Return a part of an archived segment, and begin to download the following ones."""
+        source = self._sources[number]
+        end = sum(source.listing.sizes)
+        begun = self._downloads
+        self._downloads = {}
+        for start in range(position, end, PART_SIZE)[:DOWNLOAD_COUNT]:
+            size = min(PART_SIZE, end - start)
+            download = begun.pop((number, start), None)
+            self._downloads[number, start] = download or self._workers.submit(
+                store.get, source.key, start, size
+            )
+        _discard(begun)
+        try:
+            return await self._downloads.pop((number, position))
+        except BaseException:
+            # The caller repeats its request later, and must not get the errors of this moment.
+            _discard(self._downloads)
+            raise
 
     async def read_as_is(self, number: int, position: int) -> bytes:
         """Return the next part of a damaged segment, unchecked; nothing if no more is left.
@@ -288,6 +314,14 @@ class FrozenState:
         if source.key and self._store is not None:
             return _read_up_to(self._store, source.key, position, size)
         return b""
+
+
+def _discard(downloads: dict[tuple[int, int], asyncio.Future[bytes]]) -> None:
+    while downloads:
+        _, download = downloads.popitem()
+        # Without this, asyncio would log the error of a download that has failed already.
+        if not download.cancel() and not download.cancelled():
+            download.exception()
 
 
 def _read_up_to(store: ObjectStore, key: str, position: int, size: int) -> bytes:

@@ -14,7 +14,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.object_store.interface import DeletionRefused
-from distlog.cluster.maintenance import archiver
+from distlog.cluster.maintenance import archiver, backups
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -484,6 +484,33 @@ def test_backup_learns_that_retention_has_overtaken_it() -> None:
             assert len((await _answer(state, read(segment=2))).data) == kept.size
             with pytest.raises(ObjectStoreFailed, match="is missing"):
                 await _answer(state, read(segment=3))
+
+    simulated(story, store)
+
+
+def test_backup_downloads_several_parts_of_an_archived_segment(monkeypatch):
+    monkeypatch.setattr(backups, "PART_SIZE", 2000)
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 4)
+        await asyncio.sleep(SETTLE_S)
+        (key,) = keys(store)
+        async with log.backups.open(1) as state:
+            _, segment = await state.next_segments()
+            store.fault = "fail"
+            with pytest.raises(ObjectStoreFailed):
+                await state.read(1, 0)
+            await asyncio.sleep(1)
+            store.fault = None
+            read_keys = []
+            store.hook = lambda _operation, read_key: read_keys.append(read_key)
+            parts = [await state.read(1, 0)]
+            await asyncio.sleep(1)
+            assert read_keys.count(key) == backups.DOWNLOAD_COUNT
+            parts += [await state.read(1, each) for each in range(2000, segment.size, 2000)]
+            assert read_keys.count(key) == len(parts)
+            assert b"".join(parts) == store.get(key, 0, segment.size)
 
     simulated(story, store)
 

@@ -24,7 +24,7 @@ from benchmarks.queues import celery_brokers, celery_faults, ordered
 from benchmarks.shards import moves
 from benchmarks.storage import __main__ as storage
 from benchmarks.storage import history as storage_history
-from benchmarks.storage import many_partitions, tiered
+from benchmarks.storage import many_partitions, replay, tiered
 from benchmarks.usual import __main__ as usual
 from benchmarks.usual.loads import LOADS, Load
 from tests.support import prepared
@@ -169,6 +169,12 @@ def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> N
     names = "librdkafka, single records", "librdkafka, compressed batches"
     monkeypatch.setattr(quotas, "LOADS", {name: quotas.LOADS[name] for name in names})
     assert [each.unit for each in quotas.request_time(bench)] == ["%"] * 4
+
+
+def test_replay_prints_each_reader(capsys: pytest.CaptureFixture[str]) -> None:
+    replay.main(["--size", "1", "--partitions", "2", "--stores", "slow"])
+    rows = capsys.readouterr().out.splitlines()[2:]
+    assert [row.split()[1] for row in rows] == list(replay.READERS)
 
 
 def test_request_growth_prints_each_request(capsys: pytest.CaptureFixture[str]) -> None:

@@ -23,7 +23,7 @@ import pytest
 
 import distlog
 from distlog.api.log.v1 import log_pb2
-from distlog.backup import leases, node_choice
+from distlog.backup import leases, node_choice, transfers
 from distlog.backup import upload as upload_module
 from distlog.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, RENEWAL_S, Busy, Lease
 from distlog.backup.manifest import (
@@ -54,6 +54,7 @@ from distlog.errors import (
     ObjectStoreFailed,
     Unreachable,
 )
+from distlog.storage import remote_segment
 from distlog.storage.data_directory import DataDirectory
 from tests.simulation.backups.instants import Instant, Replay, from_any, ignore, objects_of
 from tests.support.faulty_store import FaultyStore
@@ -190,6 +191,79 @@ def test_interrupted_backup_is_absent_and_continues(original: Repository) -> Non
         assert stream.read_count == len(lacking)
         assert repository.problems(newest(repository), ignore) == []
     assert 30 < number < 999
+
+
+class Overlap:
+    """Holds each of the first calls for segments until `count` of them run at the same time."""
+
+    def __init__(self, operation, count):
+        self._operation = operation
+        self._barrier = threading.Barrier(count, timeout=20)
+        self._places = threading.Semaphore(count)
+        self.keys = set()
+
+    def __call__(self, operation, key):
+        if operation == self._operation and "/0/" in key and self._places.acquire(blocking=False):
+            self.keys.add(key)
+            self._barrier.wait()
+
+
+def test_commands_transfer_several_segments_at_a_time(original, store_url, tmp_path):
+    store = FaultyStore(store_at(store_url))
+    repository = Repository(store, transfer_count=4)
+    history = store_at(new_store_url(tmp_path / "history"))
+    target = Target(RealDisk(), str(tmp_path / "data"), "n1", history)
+
+    def restored():
+        contents = repository.contents(newest(repository), 0)
+        return restore(repository, contents, target, Random(0), ignore).archived_size
+
+    for operation, command in (
+        ("put", lambda: Upload(repository, ignore).take(replay(original))),
+        ("get", lambda: repository.problems(newest(repository), ignore) == []),
+        ("get", restored),
+    ):
+        store.hook = overlap = Overlap(operation, 4)
+        assert command()
+        assert len(overlap.keys) == 4
+    assert main(["verify", target.path]) == 0
+
+
+@pytest.mark.parametrize("buffered_size", [0, 1 << 20])
+@pytest.mark.seeds(20, sample=2)
+def test_concurrent_backup_under_faults_is_whole_or_absent(
+    original, store_url, buffered_size, seed, monkeypatch
+):
+    monkeypatch.setattr(upload_module, "BUFFERED_SEGMENT_SIZE_MAX", buffered_size)
+    for module in (interface, remote_segment, transfers):
+        monkeypatch.setattr(module, "RANGE_SIZE", 7000)
+    inner = Repository(store_at(store_url))
+    random = Random(seed)
+
+    def fail_some(_operation, key):
+        if "/0/" in key and random.random() < 0.02:
+            raise ObjectStoreFailed(store_url, UNAVAILABLE, "it is down")
+
+    store = FaultyStore(inner.store)
+    store.hook = fail_some
+    for _ in range(3):
+        with contextlib.suppress(ObjectStoreFailed):
+            Upload(Repository(store, transfer_count=4), ignore).take(replay(original))
+        assert not any(inner.problems(each, ignore) for each in backups_of(inner).values())
+    store.hook = None
+    manifest = Upload(Repository(store, transfer_count=4), ignore).take(replay(original))
+    assert inner.problems(manifest, ignore) == []
+
+
+def test_concurrent_backup_repairs_a_segment_that_the_node_sends_damaged(original, store_url):
+    instant = Instant.of_newest(original)
+    segment, data = next(iter(instant.objects.items()))
+    instant.objects[segment] = data[:-1] + bytes([data[-1] ^ 1])
+    upload = Upload(Repository(store_at(store_url), transfer_count=4), ignore)
+    # `Replay` fails if the repair reads a segment that the backup has passed.
+    manifest = upload.take(Replay(instant), repaired=[0])
+    assert "-incomplete" in manifest.name
+    assert len(upload.damages) == 1
 
 
 def test_store_that_damages_a_write_gets_no_manifest(original: Repository, store_url: str) -> None:
@@ -452,6 +526,8 @@ def test_damage_is_named_and_never_restored(
         # A later run would keep the intact copies, and not read their originals.
         for copy in objects_of(copies := store_at(history[1])):
             copies.delete(copy)
+        for download in Path(path).glob("groups/0/topics/*/*"):
+            download.unlink()
     assert main(["restore", store_url, "--data-dir", path, *history]) == 0
     assert main(["verify", path]) == 0
 
@@ -807,7 +883,7 @@ def test_history_beyond_the_disk_needs_a_store(original: Repository, tmp_path: P
         restore(original, contents, Target(SmallDisk(), path, "n1"), Random(0), ignore)
     history = FaultyStore()
     target = Target(SmallDisk(), path, "n1", history)
-    failing_at(history, 9)
+    failing_at(history, 5)
     with pytest.raises(ObjectStoreFailed, match="killed"):
         restore(original, contents, target, Random(1), ignore)
     history.hook = None
