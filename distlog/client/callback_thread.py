@@ -13,9 +13,9 @@ import contextvars
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Protocol, TypeVar
 
 from distlog.base.runtime import SystemClock
 
@@ -35,13 +35,24 @@ LOGGING_PACKAGES = ("asyncio", "casbin", "concurrent", "distlog", "grpc", "opent
 _current = threading.local()
 
 
+class Callback(Protocol):
+    """What waits in a `CallbackThread`.  A future with a callback waits there itself."""
+
+    def run_callback(self) -> object: ...
+
+
+class _Call:
+    def __init__(self, context: contextvars.Context, *call: object) -> None:
+        self.run_callback: Callable[[], object] = partial(context.run, *call)  # type: ignore[arg-type]
+
+
 class CallbackThread:
     """Runs callbacks one at a time, in order."""
 
     def __init__(self) -> None:
         self._thread = threading.Thread(target=self._work, name="distlog callbacks", daemon=True)
-        # For each callback: its context, itself, and its arguments.  The first stays while it runs.
-        self.waiting: deque[tuple[Any, ...]] = deque()
+        # The first callback stays here while it runs.
+        self.waiting: deque[Callback] = deque()
         # Unlocked to wake the thread.  An Event would not do: `set` waits for a lock, which a
         # caller may hold while its signal handler waits for the event loop.
         self._posted = threading.Lock()
@@ -65,20 +76,19 @@ class CallbackThread:
 
     def post(self, callback: Callable[..., object], *arguments: object) -> None:
         """Queue a callback, with the caller's context variables."""
-        self.post_in_context((contextvars.copy_context(), callback, *arguments))
+        self.post_all([_Call(contextvars.copy_context(), callback, *arguments)])
 
-    def post_in_context(self, call: tuple[Any, ...]) -> None:
-        """Queue the arguments of `Context.run`."""
+    def post_all(self, callbacks: Sequence[Callback]) -> None:
         if not self.waiting:
             self._began_at = SystemClock.monotonic()
-        self.waiting.append(call)
-        if self._posted.locked():
-            self._wake()
+        self.waiting.extend(callbacks)
+        self._wake()
 
     def _wake(self) -> None:
-        # Another thread may have been faster.
-        with contextlib.suppress(RuntimeError):
-            self._posted.release()
+        if self._posted.locked():
+            # Another thread may have been faster.
+            with contextlib.suppress(RuntimeError):
+                self._posted.release()
 
     def post_aside(self, function: Callable[[], object]) -> None:
         """Queue a function for the second thread.  Only the event loop calls this."""
@@ -134,14 +144,13 @@ class CallbackThread:
             _current.callbacks = None
 
     def _work(self) -> None:
-        run = contextvars.Context.run
         waiting = self.waiting
         while waiting or not self._is_ended:
             self._posted.acquire()
             while waiting:
                 self._began_at = SystemClock.monotonic()
                 try:
-                    run(*waiting[0])
+                    waiting[0].run_callback()
                 except BaseException:
                     # The failing callback may be a logging handler.
                     with contextlib.suppress(Exception):
@@ -149,16 +158,17 @@ class CallbackThread:
                 waiting.popleft()
 
 
-def call_back(
-    context: contextvars.Context | None, callback: Callable[[Result], object], future: Result
-) -> None:
-    """Run the callback of a future, but not in the event loop of a `SyncClient`.
+def loop_callbacks() -> CallbackThread | None:
+    """Return the thread for callbacks if the caller is the event loop of a `SyncClient`."""
+    return getattr(_current, "callbacks", None)
 
-    Args:
-        context: The context variables for the thread of the callbacks; None if there are none.
-    """
-    if callbacks := getattr(_current, "callbacks", None):
-        callbacks.post_in_context((context or contextvars.Context(), callback, future))
+
+def call_back(
+    context: contextvars.Context, callback: Callable[[Result], object], future: Result
+) -> None:
+    """Run the callback of a future, but not in the event loop of a `SyncClient`."""
+    if callbacks := loop_callbacks():
+        callbacks.post_all([_Call(context, callback, future)])
         return
     try:
         callback(future)
@@ -174,7 +184,7 @@ def call_aside(function: Callable[[], object]) -> None:
 
     The function does not queue behind the callbacks either, because one of them may wait for it.
     """
-    if callbacks := getattr(_current, "callbacks", None):
+    if callbacks := loop_callbacks():
         callbacks.post_aside(function)
     else:
         function()
@@ -182,7 +192,7 @@ def call_aside(function: Callable[[], object]) -> None:
 
 def report(callback: Callable[[Result], object], argument: Result) -> None:
     """Call a function of the program, but not in the event loop of a `SyncClient`."""
-    if callbacks := getattr(_current, "callbacks", None):
+    if callbacks := loop_callbacks():
         callbacks.offer(callback, argument)
     else:
         callback(argument)
@@ -212,7 +222,7 @@ def _is_enabled(source: logging.Logger, level: int) -> bool:
 
 
 def _is_handled_here(line: logging.LogRecord) -> bool:
-    callbacks = getattr(_current, "callbacks", None)
+    callbacks = loop_callbacks()
     if callbacks is not None:
         callbacks.offer(lambda: logging.getLogger(line.name).handle(line))
     return callbacks is None

@@ -8,6 +8,7 @@ So a deadlock fails at once, and names the line of each thread.
 """
 
 import _thread
+import gc
 import math
 import sys
 import threading
@@ -75,6 +76,10 @@ class Interleaving(ExitStack):
 
     def __enter__(self):
         patch = self.enter_context(pytest.MonkeyPatch.context())
+        # The moment of a collection depends on earlier tests.
+        if gc.isenabled():
+            gc.disable()
+            self.callback(gc.enable)
         real_rlock = threading.RLock
         patch.setattr(threading, "Lock", self._new_lock)
         patch.setattr(threading, "_allocate_lock", self._new_lock)

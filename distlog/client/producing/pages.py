@@ -8,7 +8,7 @@ A *page* has the states of some records, by their serials:
 
 A `SyncProducer`'s future only reads its page.  So the client keeps no future that nobody waits for,
 and the garbage collector has nothing to visit for each record.  An asyncio future must be told of
-its end, so it usually takes the place of the page.  Either is the record's *sink*.
+its end, so it takes the place of the page.  Either is the record's *sink*.
 
 No method takes a lock: a signal handler may wait for the event loop while it interrupts any of
 them.  Each race is decided by one step on a dict or a list.  A state is always stored before the
@@ -24,6 +24,7 @@ from functools import cache
 from itertools import count, repeat
 from typing import Any, NamedTuple, Protocol
 
+from distlog.client.callback_thread import Callback, CallbackThread, loop_callbacks
 from distlog.client.producing.losses import Receipts
 from distlog.client.values import offset_in
 from distlog.errors import DistlogError
@@ -54,7 +55,13 @@ class Failure(NamedTuple):
 State = Phase | int | range | Failure
 
 
-class Listener(Protocol):
+class Listener(Callback, Protocol):
+    """A future that has a callback."""
+
+    def notify(self) -> None: ...
+
+
+class AsyncSink(Protocol):
     def notify(self, state: Any) -> None:
         """Take the final state of the record."""
 
@@ -66,7 +73,7 @@ class Page:
 
     def __init__(self) -> None:
         self.states: dict[int, State] = {}
-        # At most one for each record: an asyncio future, or a future with a callback.
+        # The futures whose first callback waits.
         self.listeners: dict[int, Listener] = {}
         # Everybody else who waits, in order.  These cost more objects.
         self.wakers: dict[int, list[Callable[[], object]]] = {}
@@ -82,39 +89,40 @@ class Page:
         """Withdraw a record, and return True unless the producer has claimed it."""
         is_cancelled = self.states.setdefault(serial, CANCELLED) is CANCELLED
         if is_cancelled:
-            self.notify(serial, CANCELLED)
+            self.wake(serial)
         return is_cancelled
 
-    def add_waker(self, serial: int, wake: Callable[[], object]) -> bool:
+    def add_waker(self, serial: int, waker: Callable[[], object]) -> bool:
         """Have a function called at a record's end.  Return False if that has already come."""
         if self.is_done(serial):
             return False
-        self.wakers.setdefault(serial, []).append(wake)
-        return not (self.is_done(serial) and self.remove_waker(serial, wake))
+        self.wakers.setdefault(serial, []).append(waker)
+        return not (self.is_done(serial) and self.remove_waker(serial, waker))
 
-    def remove_waker(self, serial: int, wake: Callable[[], object]) -> bool:
-        """Return False if `notify` has taken the function."""
+    def remove_waker(self, serial: int, waker: Callable[[], object]) -> bool:
+        """Return False if `wake` has taken the function."""
         try:
-            self.wakers[serial].remove(wake)
+            self.wakers[serial].remove(waker)
         except ValueError:
             return False
         return True
 
-    def notify(self, serial: int, state: State) -> None:
+    def wake(self, serial: int) -> None:
+        """Tell everybody who waits for a record that it has ended."""
         listener = self.listeners.pop(serial, None)
         if listener is not None:
-            listener.notify(state)
+            listener.notify()
         wakers = self.wakers.get(serial)
         while wakers:
             try:
-                wake = wakers.pop(0)
+                waker = wakers.pop(0)
             except IndexError:
                 # Another thread has just removed it.
                 return
-            wake()
+            waker()
 
 
-Sink = Page | Listener
+Sink = Page | AsyncSink
 
 
 def offset_states(base_offset: int, partition: int, *, of_several: bool) -> Iterable[int]:
@@ -137,26 +145,39 @@ def settle(sinks: Sequence[Sink | None], serials: Sequence[int], states: Iterabl
     """End the futures of records, in order.  A record without a future has no sink."""
     if not any(sinks):
         return
+    callbacks = loop_callbacks()
+    # The listeners are posted together, unless a waker must run between two of them.
+    due: list[Listener] = []
     for sink, serial, state in zip(sinks, serials, states, strict=False):
-        if isinstance(sink, Page):
-            sink.states[serial] = state
-            if sink.listeners or sink.wakers:
-                sink.notify(serial, state)
-        elif sink is not None:
-            sink.notify(state)
+        if not isinstance(sink, Page):
+            if sink is not None:
+                sink.notify(state)
+            continue
+        sink.states[serial] = state
+        if callbacks is None or (sink.wakers and serial in sink.wakers):
+            _post(callbacks, due)
+            sink.wake(serial)
+        elif sink.listeners and (listener := sink.listeners.pop(serial, None)) is not None:
+            due.append(listener)
+    _post(callbacks, due)
+
+
+def _post(callbacks: CallbackThread | None, due: list[Listener]) -> None:
+    if callbacks is not None and due:
+        callbacks.post_all(due)
+        due.clear()
 
 
 def fail(sinks: Sequence[Sink | None], serials: Sequence[int], failure: Failure) -> None:
     """Fail claimed records, in the event loop."""
-    later_sinks = []
+    later_sinks: list[Page] = []
     later_serials = []
     for sink, serial in zip(sinks, serials, strict=True):
-        listener = sink.listeners.get(serial) if isinstance(sink, Page) else sink
-        if isinstance(listener, asyncio.Future):
-            listener.notify(failure)
-        elif sink is not None:
+        if isinstance(sink, Page):
             later_sinks.append(sink)
             later_serials.append(serial)
+        elif sink is not None:
+            sink.notify(failure)
     if later_sinks:
         # A waiting thread wakes at once, so the producer must first finish noting the failure.
         asyncio.get_running_loop().call_soon(settle, later_sinks, later_serials, repeat(failure))

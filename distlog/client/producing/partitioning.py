@@ -10,6 +10,7 @@ all workers.  Each producer starts at another partition.
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
+from collections.abc import Iterator
 
 from distlog.errors import InvalidRequest
 from distlog.records.partitions import partition_of_key
@@ -60,6 +61,15 @@ class Turns:
             self._first = partition_of_key(producer_id.to_bytes(8, "little"), partition_count)
         turn = self._turn % SPREAD_COUNT_MAX if partition_count > SPREAD_COUNT_MAX else self._turn
         return (self._first + turn) % partition_count
+
+    def choices(self, producer_id: int, partition_count: int, open_count: int) -> Iterator[int]:
+        """Yield the results of `choose` for ever, at less cost."""
+        while True:
+            partition = self.choose(producer_id, partition_count, open_count)
+            yield partition
+            while self._left_count:
+                self._left_count -= 1
+                yield partition
 
 
 class KnownPartitions:

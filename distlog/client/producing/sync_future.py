@@ -93,8 +93,7 @@ class SyncRecordFuture(Future[Result]):
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
         page = self._page
         serial = self._serial
-        # The garbage collector would have to visit even an empty context.
-        context = copy_context() or None
+        context = copy_context()
         try:
             del self._lacks_callback
         except AttributeError:
@@ -102,7 +101,8 @@ class SyncRecordFuture(Future[Result]):
                 return
         else:
             self._callback = fn
-            self._context = context
+            # The garbage collector would have to visit even an empty context.
+            self._context = context or None
             page.listeners[serial] = self
             is_running = page.states.get(serial, RUNNING) is RUNNING
             if is_running or page.listeners.pop(serial, None) is None:
@@ -113,8 +113,13 @@ class SyncRecordFuture(Future[Result]):
         finally:
             self._is_adding_callback = False
 
-    def notify(self, _state: State) -> None:
-        call_back(self._context, self._callback, self)
+    def notify(self) -> None:
+        """Run the first callback, or post it."""
+        call_back(self._context or Context(), self._callback, self)
+
+    def run_callback(self) -> None:
+        """Run the first callback in the thread of the callbacks."""
+        (self._context or Context()).run(self._callback, self)
 
     # --- The fields of the standard class ---
 

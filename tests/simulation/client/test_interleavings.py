@@ -7,6 +7,7 @@ also chooses the records, the limits, and what the callers and the handler do.  
 import asyncio
 import concurrent.futures
 import contextvars
+import math
 import sys
 import threading
 from collections import defaultdict, deque
@@ -150,6 +151,7 @@ class Program:
         self._accepted = []
         # The accepted calls that no commit covers yet, each with the serial of its input's end.
         self._inputs = deque()
+        self._first_lost = math.inf
         # The calls whose callbacks have run in the thread of the callbacks, in that order.
         self._called = []
         # Whether `flush` or `close` has raised.  A later one need not report that failure again.
@@ -250,6 +252,7 @@ class Program:
                 call.is_refused = True
         if call.future is not None:
             self._accepted.append(call)
+            call.future.number = len(self._accepted)
             self._inputs.append((self._backlog.next_serial(), call))
         return call
 
@@ -306,11 +309,11 @@ class Program:
 
     def _commit(self):
         """Note the inputs that a consumer of this client would commit now."""
-        if not self._inputs:
-            return
-        safe = self._backlog.oldest_serial()
-        for loss in self._backlog.losses:
-            safe = min(safe, *(each.first for each in loss.ranges.values()))
+        oldest = self._backlog.oldest_serial()
+        # No commit passes a loss here, not even a handled one, which the backlog may forget.
+        for loss in self._backlog.losses[-1:]:
+            self._first_lost = min(self._first_lost, *(each.first for each in loss.ranges.values()))
+        safe = min(oldest, self._first_lost)
         promise = None
         while self._inputs and self._inputs[0][0] <= safe:
             promise = promise or ("commit", self._ends())
@@ -431,7 +434,14 @@ class Program:
             assert sorted(call.called) == expected, f"{call.name} has wrong callbacks"
 
 
+def number_of(future):
+    return vars(future).get("number") or id(future)
+
+
 def interleave(seed, monkeypatch):
+    # `wait` would otherwise go through its futures in the order of their addresses.
+    monkeypatch.setattr(concurrent.futures._base, "id", number_of, raising=False)
+    monkeypatch.setattr(concurrent.futures.Future, "__hash__", number_of)
     random = Random(seed)
     plan = random_plan(random)
     for name in ("producing.producer", "sync.sync_producer"):

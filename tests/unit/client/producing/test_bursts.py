@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+import distlog
 from distlog.client.producing.pages import Page
 from distlog.client.producing.producer import Producer
 from distlog.client.producing.window import ALONE_SIZE_MIN, BatchLimits, Window
@@ -105,6 +106,17 @@ async def test_busy_producer_queues_records_that_cannot_be_cancelled():
     producer.produce_nowait(b"v")
     assert (len(window), producer.intake.items) == (201, [])
     await stop(producer)
+
+
+async def test_cancelled_record_behind_a_lookup_is_withdrawn(tmp_path):
+    async with distlog.open(tmp_path, durability="os") as log:
+        await log.create_topic("t", partition_count=2)
+        async with log.producer("t") as producer:
+            await log.add_partitions("t", partition_count=3)
+            futures = [producer.produce_nowait(b"%d" % number, partition=2) for number in range(5)]
+            futures[3].cancel()
+        values = [record.value async for record in log.consume("t", end="latest")]
+        assert values == [b"0", b"1", b"2", b"4"]
 
 
 @pytest.mark.parametrize("end", ["close", "failure"])
