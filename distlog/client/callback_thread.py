@@ -41,9 +41,11 @@ class Callback(Protocol):
     def run_callback(self) -> object: ...
 
 
-class _Call:
-    def __init__(self, context: contextvars.Context, *call: object) -> None:
-        self.run_callback: Callable[[], object] = partial(context.run, *call)  # type: ignore[arg-type]
+class _PostedCall:
+    def __init__(
+        self, context: contextvars.Context, function: Callable[..., object], *arguments: object
+    ) -> None:
+        self.run_callback: Callable[[], object] = partial(context.run, function, *arguments)
 
 
 class CallbackThread:
@@ -76,7 +78,7 @@ class CallbackThread:
 
     def post(self, callback: Callable[..., object], *arguments: object) -> None:
         """Queue a callback, with the caller's context variables."""
-        self.post_all([_Call(contextvars.copy_context(), callback, *arguments)])
+        self.post_all([_PostedCall(contextvars.copy_context(), callback, *arguments)])
 
     def post_all(self, callbacks: Sequence[Callback]) -> None:
         if not self.waiting:
@@ -168,7 +170,7 @@ def call_back(
 ) -> None:
     """Run the callback of a future, but not in the event loop of a `SyncClient`."""
     if callbacks := loop_callbacks():
-        callbacks.post_all([_Call(context, callback, future)])
+        callbacks.post_all([_PostedCall(context, callback, future)])
         return
     try:
         callback(future)

@@ -119,6 +119,19 @@ async def test_cancelled_record_behind_a_lookup_is_withdrawn(tmp_path):
         assert values == [b"0", b"1", b"2", b"4"]
 
 
+async def test_records_behind_a_lookup_begin_no_bursts():
+    producer = producer_with(BatchLimits(), 3)
+    bursts = []
+    partitions_of = producer._partitions_of
+    producer._partitions_of = lambda items: bursts.append(items) or partitions_of(items)
+    producer.produce_nowait(b"v", partition=3)
+    for number in range(100):
+        producer.produce_nowait(b"v", key=b"%d" % number)
+    assert len(bursts) == 1
+    producer.pipeline.stop(TopicNotFound("t"))
+    await stop(producer)
+
+
 @pytest.mark.parametrize("end", ["close", "failure"])
 async def test_record_that_meets_the_end_is_turned_down(end):
     def end_then_number():

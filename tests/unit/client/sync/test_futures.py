@@ -17,7 +17,7 @@ import pytest
 from distlog import SyncClient
 from distlog.client.producing.pages import Page, offset_states, settle
 from distlog.client.producing.sync_future import SyncRecordFuture
-from distlog.errors import TopicNotFound
+from distlog.errors import Overloaded, TopicNotFound
 from tests.support.interruptions import Signal
 
 
@@ -200,3 +200,29 @@ def test_kept_future_holds_little_memory(log, distlog):
         assert size - tracemalloc.get_traced_memory()[0] < kept_count * 8000
     finally:
         tracemalloc.stop()
+
+
+def test_callbacks_of_one_block_count_and_fail_alone(log, distlog, monkeypatch, caplog):
+    def hang_and_raise(_):
+        has_begun.set()
+        is_released.wait(20)
+        raise ZeroDivisionError
+
+    for module in "callback_thread", "sync.sync_producer":
+        monkeypatch.setattr(f"distlog.client.{module}.WAITING_COUNT_MAX", 10)
+    monkeypatch.setattr("distlog.client.sync.sync_producer.FLUSH_CALLBACK_TIMEOUT_S", 0)
+    has_begun = threading.Event()
+    is_released = threading.Event()
+    called = []
+    with log.producer(distlog.topic, linger_s=600) as producer:
+        producer.produce(b"a").add_done_callback(hang_and_raise)
+        for _ in range(9):
+            producer.produce(b"a").add_done_callback(called.append)
+        producer.flush()
+        assert has_begun.wait(20)
+        with pytest.raises(Overloaded):
+            producer.produce(b"a")
+        is_released.set()
+    log.close()
+    assert [future.result() for future in called] == list(range(1, 10))
+    assert [line.exc_info[0] for line in caplog.records if line.exc_info] == [ZeroDivisionError]
