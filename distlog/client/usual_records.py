@@ -60,11 +60,14 @@ def usual_record(value: object, key: object, headers: Any) -> bytes | None:
         name, content = pair
         if type(name) is not str or type(content) is not bytes:
             return None
-        prefix = _HEADER_PREFIXES.get((name, len(content))) or _header_prefix(name, len(content))
+        size = len(content)
+        prefix = _HEADER_PREFIXES.get((name, size)) or _header_prefix(name, size)
         if prefix is None:
             return None
-        parts += prefix, content
-    parts += value_prefix, value
+        parts.append(prefix)
+        parts.append(content)
+    parts.append(value_prefix)
+    parts.append(value)
     return b"".join(parts)
 
 
