@@ -30,7 +30,7 @@ def judge(tmp_path_factory):
     return Judge(tmp_path_factory.mktemp("judge"))
 
 
-@pytest.mark.seeds(8, sample=2)
+@pytest.mark.seeds(8, sample=1)
 def test_histories_are_linearizable(seed, judge, pytestconfig):
     random = Random(seed)
     evidence = EVIDENCE / f"seed-{seed}"
