@@ -16,6 +16,7 @@ import os
 import socket
 import struct
 import sys
+from collections import defaultdict, deque
 from functools import cache
 from typing import NamedTuple
 from weakref import WeakValueDictionary
@@ -26,8 +27,8 @@ DESCRIPTORS = "/proc/self/fd"
 TCP_INFO = struct.Struct("=24xI16xI4xI12xII44xQQ8xII")
 # The `min_rtt` of a socket that has never connected.
 NO_ROUND_TRIP = 0xFFFF_FFFF
-# Marks are used in turn, because a socket outlives its channel for a moment.
-MARK_COUNT_MIN = 200
+# So many free marks are collected at once, because that takes a look at every descriptor.
+FREE_MARK_COUNT = 200
 
 
 class Traffic(NamedTuple):
@@ -63,10 +64,10 @@ class MarkedSocket:
     def __init__(self, timeout_ms: int) -> None:
         """Choose `mark_ms`: the keepalive timeout for the channel, a little above `timeout_ms`."""
         self._descriptor = -1
-        self.mark_ms = timeout_ms + next(_TURNS) % MARK_COUNT_MIN
-        # Other libraries use round numbers.
-        while self.mark_ms % 100 == 0 or _MARKED.setdefault(self.mark_ms, self) is not self:
-            self.mark_ms += 1
+        self.mark_ms = _take_mark(timeout_ms)
+        # Two threads may have collected the same marks.
+        while _MARKED.setdefault(self.mark_ms, self) is not self:
+            self.mark_ms = _take_mark(timeout_ms)
 
     def traffic(self, *, may_search: bool) -> Traffic | None:
         """Return the state of the socket; None if it is not known.
@@ -117,14 +118,40 @@ class MarkedSocket:
     @staticmethod
     def _search() -> None:
         """Find the sockets of all channels at once, so that many new channels need one search."""
-        with contextlib.suppress(OSError):
-            for descriptor in map(int, os.listdir(DESCRIPTORS)):
-                if (found := _MARKED.get(_mark_of(descriptor))) is not None:
-                    found._descriptor = descriptor
+        for descriptor in _descriptors():
+            if (found := _MARKED.get(_mark_of(descriptor))) is not None:
+                found._descriptor = descriptor
 
 
 _MARKED: WeakValueDictionary[int, MarkedSocket] = WeakValueDictionary()
-_TURNS = itertools.count()
+# By the timeout that they lie above.
+_FREE_MARKS: defaultdict[int, deque[int]] = defaultdict(deque)
+
+
+def _take_mark(timeout_ms: int) -> int:
+    """Return a mark that no channel and no socket has."""
+    free = _FREE_MARKS[timeout_ms]
+    while True:
+        try:
+            return free.popleft()
+        except IndexError:
+            free += _collect_marks(timeout_ms)
+
+
+def _collect_marks(timeout_ms: int) -> list[int]:
+    # A socket outlives its channel for as long as Python keeps one of its calls.
+    taken = set(map(_mark_of, _descriptors()))
+    # Other libraries use round numbers.
+    marks = (mark for mark in itertools.count(timeout_ms) if mark % 100)
+    free = (mark for mark in marks if mark not in taken and mark not in _MARKED)
+    return list(itertools.islice(free, FREE_MARK_COUNT))
+
+
+def _descriptors() -> list[int]:
+    try:
+        return list(map(int, os.listdir(DESCRIPTORS)))
+    except OSError:
+        return []
 
 
 def _mark_of(descriptor: int) -> int:
