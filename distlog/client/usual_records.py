@@ -71,6 +71,18 @@ def usual_record(value: object, key: object, headers: Any) -> bytes | None:
     return b"".join(parts)
 
 
+def value_behind_key(record: bytes, key: bytes) -> bytes | None:
+    """Return the value of a structured record; None if that value is empty or follows headers."""
+    tag_position = len(_KEY_PREFIXES.get(len(key)) or _key_prefix(len(key))) + len(key)
+    if not record.startswith(VALUE_TAG, tag_position):
+        return None
+    # Only the last byte of the value's size lacks the highest bit.
+    position = tag_position + 1
+    while record[position] > 0x7F:
+        position += 1
+    return record[position + 1 :]
+
+
 def _prefix(tag: bytes, size: int) -> bytes:
     """Return the bytes before a field that protobuf leaves out if it is empty."""
     return tag + varint(size) if size else b""

@@ -14,7 +14,7 @@ from typing import Literal
 import cramjam
 
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block, crc32c
-from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
+from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_in_order
 from distlog.records.kafka.fetching import encoded_records
 from distlog.records.kafka.header import (
     ATTRIBUTES_POSITION,
@@ -102,10 +102,8 @@ def kafka_block(records: Sequence[bytes]) -> Block:
     first = min(times)
     greatest = max(times)
     assert first > NO_TIME or greatest == NO_TIME, "the leader sets all times of a batch, or none"
-    data = b"".join(
-        encode_placed(index, record[TIMESTAMP.size :], time - first)
-        for index, (record, time) in enumerate(zip(records, times, strict=True))
-    )
+    fields = [record[TIMESTAMP.size :] for record in records]
+    data = encode_in_order(fields, [time - first for time in times])
     return Block.from_kafka(encode_batch(data, len(records), 0, 0, first, 0, greatest - first))
 
 

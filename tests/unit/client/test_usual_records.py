@@ -5,9 +5,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import usual_records
-from distlog.client.records import structured
+from distlog.client.records import NULLABLE, STRUCTURED, as_nullable, encoded, structured
 from distlog.client.usual_records import NAME_LENGTH_MAX, PREFIX_COUNT_MAX, usual_record
-from distlog.client.values import NULL
+from distlog.client.values import NULL, NewRecord
 from distlog.records.delays import DELIVER_AT
 from tests.support.sample import examples
 
@@ -28,6 +28,13 @@ def test_bytes_equal_protobufs(value, key, pairs, kind):
     else:
         assert found is not value
         assert found == structured(value, key, headers.items() if kind is dict else headers)
+
+
+@settings(max_examples=examples(500))
+@given(CONTENTS, st.none() | CONTENTS, HEADERS)
+def test_conversion_keeps_the_whole_record(value, key, pairs):
+    converted = as_nullable(structured(value, key, pairs), STRUCTURED, key)
+    assert converted == encoded(NewRecord(value, key, pairs), NULLABLE)
 
 
 @pytest.mark.parametrize(
