@@ -17,6 +17,7 @@ from distlog.errors import (
     OffsetOutOfRange,
     ProducerFenced,
     StorageFull,
+    TransactionOpen,
     TransactionStateInvalid,
     UpgradeNeeded,
 )
@@ -367,3 +368,14 @@ def test_transaction_outlives_a_rolling_upgrade() -> None:
             assert [each.value async for each in consumer] == [b"1", b"2", b"3"]
 
     simulated(story, released=("n1", "n2", "n3"), version="0.3.0")
+
+
+@run_by(simulated)
+async def test_wait_that_ends_in_the_client_names_the_transaction(cluster):
+    log = await wait_for_leader(cluster)
+    await log.writes.propose_append(DEFAULT, block(b"readable"))
+    await written(log, "shop")
+    await log.writes.propose_append(DEFAULT, block(b"mine"))
+    async with client_of(cluster, timeout_s=1) as client:
+        with pytest.raises(TransactionOpen, match="offset 2 is behind an open transaction, 'shop'"):
+            await client.read(2, min_offset=2)

@@ -8,8 +8,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.log.v1.log_pb2_grpc import LogStub, QueuesStub
-from distlog.client import Client
-from distlog.errors import NoLeader, OffsetOutOfRange, TransactionOpen
+from distlog.errors import NoLeader, OffsetOutOfRange
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import Permission
 from tests.support.grpc_server import ONE_SERVER, Serving, refusal, serve
@@ -61,11 +60,3 @@ async def test_wait_that_ends_at_the_node_names_the_transaction(server: Serving)
     error = (await refusal(server.log.Consume(request))).error
     assert isinstance(error, NoLeader)
     assert "offset 2 is behind an open transaction, 'shop'" in str(error)
-
-
-@run_by(serve)
-async def test_wait_that_ends_in_the_client_names_the_transaction(server: Serving):
-    await hold_back(server.node)
-    async with Client(server.node.log.peers.client_address, timeout_s=1) as client:
-        with pytest.raises(TransactionOpen, match="offset 2 is behind an open transaction, 'shop'"):
-            await client.read(2, min_offset=2)
