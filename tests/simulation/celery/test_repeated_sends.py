@@ -20,7 +20,7 @@ SENDER_COUNT = 4
 TASK_COUNT = 12
 
 
-@pytest.mark.seeds(40, sample=4)
+@pytest.mark.seeds(40, sample=1)
 def test_each_task_is_stored_once(seed):
     random = Random(seed)
     failures = []

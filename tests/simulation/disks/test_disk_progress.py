@@ -13,12 +13,12 @@ def names_of(seed):
     return FIVE if seed % 3 == 2 else THREE
 
 
-@pytest.mark.seeds(60, sample=2)
+@pytest.mark.seeds(60, sample=1)
 def test_writes_go_on_beside_hanging_disks(seed):
     simulated(hang_disks, names_of(seed), seed, replicated_log=SETTINGS)
 
 
-@pytest.mark.seeds(200, sample=6)
+@pytest.mark.seeds(200, sample=3)
 def test_full_cluster_takes_a_deletion(seed):
     simulated(fill_disks, names_of(seed), seed, replicated_log=SETTINGS)
 

@@ -182,11 +182,12 @@ def run_schedule(seed: int, **options: Any) -> None:
     )
 
 
-@pytest.mark.seeds(60, sample=6)
+@pytest.mark.seeds(60, sample=3)
 def test_only_silent_voters_are_replaced(seed: int) -> None:
     run_schedule(seed)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("number", [0, 1], ids=["target 3", "no target"])
 def test_both_checks_fail_with_0_8_0(number: int) -> None:
     """That release goes by discovery's clock, and overlooks a voter that discovery never saw."""

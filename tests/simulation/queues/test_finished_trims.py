@@ -267,6 +267,7 @@ def ignoring_retries(_needed):
     return lax
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "plant"),
     [

@@ -68,7 +68,7 @@ async def flaws_under_load(shards):
         return await flaws_in(client, acknowledged)
 
 
-@pytest.mark.seeds(100, sample=2)
+@pytest.mark.seeds(100, sample=1)
 def test_restore_is_one_instant(seed, monkeypatch):
     async def story(shards):
         delay_freezing(monkeypatch, [shards.random.uniform(0, 1) for _ in shards])

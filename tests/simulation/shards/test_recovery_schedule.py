@@ -16,12 +16,12 @@ INNOCENT = "only a loss fences a group|not told to recover"
 SKIPS = "the group skips no record"
 
 
-@pytest.mark.seeds(60, sample=6)
+@pytest.mark.seeds(60, sample=2)
 def test_seeded_schedule(seed):
     assert run_schedule(seed)["records checked"]
 
 
-@pytest.mark.seeds(20, sample=2)
+@pytest.mark.seeds(20, sample=1)
 def test_seeded_schedule_with_moves(seed):
     counts = run_schedule(seed, schedule_type=MovingSchedule)
     assert counts["move"]

@@ -42,6 +42,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_recorder import Port
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.released import RELEASES
+from tests.support.rotation import in_rotation
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -210,7 +211,7 @@ async def test_level_3_nodes_upgrade_under_load(cluster: SimulatedCluster) -> No
         assert log.reads.extent(partition_named("orders:2")).high_watermark == 1
 
 
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", in_rotation(RELEASES))
 @run_by(simulated)
 async def test_cluster_without_new_features_downgrades(
     cluster: SimulatedCluster, *, version

@@ -11,6 +11,7 @@ from distlog.base.levels import HIGHEST_LEVEL
 from tests.support import released
 from tests.support.hidden_nodes import open_relayed_count
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
+from tests.support.rotation import in_rotation
 from tests.system.conftest import MakeCluster
 from tests.system.load import Load
 from tests.system.settled import check_files, check_over_grpc
@@ -28,17 +29,7 @@ async def levels(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
     return {name: (status.level, highest[name]) for name, status in statuses.items() if status}
 
 
-# CI upgrades from the first release, and from the last three.
-MIDDLE_RELEASES = list(released.RELEASES)[1:-3]
-
-
-@pytest.mark.parametrize(
-    "version",
-    [
-        pytest.param(each, marks=pytest.mark.full) if each in MIDDLE_RELEASES else each
-        for each in released.RELEASES
-    ],
-)
+@pytest.mark.parametrize("version", in_rotation(released.RELEASES))
 def test_rolling_upgrade_loses_nothing(make_cluster: MakeCluster, version: str) -> None:
     cluster = make_cluster(NODE_IDS, "--checkpoint-interval-s", "1")
     source = released.RELEASES[version].source
