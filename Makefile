@@ -97,7 +97,7 @@ data/pki/ca.pem: | $(VENV)/installed
 
 ##@ Test
 
-test: $(VENV)/installed-dev ## run the quick tests, in about five minutes; TESTS=tests/unit/storage runs all tests there, in one process
+test: $(VENV)/installed-dev ## run the tests of the core and of replication, in about a minute; TESTS=tests/unit/storage runs all tests there, in one process
 	@exec python -m pytest $(or $(TESTS),$(SUITE) -m quick)
 
 test-replication: $(VENV)/installed-dev ## run the specification of replication, in about a minute
@@ -107,14 +107,14 @@ test-linearizable: $(VENV)/installed-dev ## let Porcupine judge three real nodes
 	@command -v go >/dev/null || { echo "there is no go on the PATH: install Go 1.22 or newer, which builds the checker"; exit 1; }
 	@exec python -m pytest tests/linearizable --seeds $(RUNS) --first-seed $(FIRST_SEED)
 
-test-fast: $(VENV)/installed-dev ## run only the quick unit tests
+test-fast: $(VENV)/installed-dev ## run only the unit tests of `make test`
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
 
 test-rest: $(VENV)/installed-dev ## run the other tests of CI; TESTS=tests/page selects
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick and not full'
 
-test-python: ## run the quick tests of the client and the fixtures on PYTHON=python3.14, in a separate environment
-	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/other-python TESTS="$(IN_WORKERS) $(CLIENT_TESTS) -m quick"
+test-python: ## run the short tests of the client and the fixtures on PYTHON=python3.14, in a separate environment
+	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/other-python TESTS="$(IN_WORKERS) $(CLIENT_TESTS) -m 'not slow and not full'"
 
 test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make test-rest`
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not full'

@@ -49,7 +49,6 @@ def cluster(request, tmp_path):
         print(*(node.says() for node in stored))
 
 
-@pytest.mark.quick
 def test_both_shards_keep_and_take_records(cluster):
     with SyncClient(cluster["n1"].address) as log:
         assert sorted(log.describe_topic("spread").shards) == [0, 1]

@@ -46,7 +46,6 @@ async def batch_sizes(client, **options):
         return [batch.record_count async for batch in consumer.batches()]
 
 
-@pytest.mark.quick
 @one_node
 async def test_busy_partition_holds_back_no_quiet_one(cluster):
     async with client_of(cluster) as client:
@@ -103,7 +102,6 @@ async def test_linger_counts_from_the_oldest_open_record(cluster):
             assert quiet.done()
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("compression", [None, "zstd"])
 @one_node
 async def test_shapes_share_a_block(cluster, *, compression):

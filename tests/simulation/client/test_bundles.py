@@ -87,7 +87,6 @@ async def writing(client, random):
     assert sorted(places[::2]) == sorted(places[::2], key=lambda place: place[0])
 
 
-@pytest.mark.quick
 @run_by(simulated, ("a",))
 async def test_round_is_one_message(cluster, *, wire):
     async def call_producer(partition):
@@ -106,7 +105,7 @@ async def test_round_is_one_message(cluster, *, wire):
             assert wire.part_counts[-6:-1] == [16] * 5
 
 
-@pytest.mark.seeds(20, sample=2)
+@pytest.mark.seeds(20, sample=1)
 def test_elections_between_versions(seed, wire):
     async def story(cluster):
         random = cluster.random

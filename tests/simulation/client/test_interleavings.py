@@ -459,7 +459,7 @@ def interleave(seed, monkeypatch):
     return program
 
 
-@pytest.mark.seeds(500, sample=SAMPLE_COUNT, quick=2)
+@pytest.mark.seeds(500, sample=SAMPLE_COUNT)
 def test_promises_hold_at_every_switch(seed, monkeypatch, caplog):
     interleave(seed, monkeypatch)
     assert {line.exc_info[0] for line in caplog.records if line.exc_info} <= {Interrupted}

@@ -34,7 +34,6 @@ def lose_first_responses(monkeypatch):
     monkeypatch.setattr(retries, "change", change_with_loss)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("policy", "count", "problem"),
     [("compact", 4, "is compacted"), ("delete", 10_001, "at most"), ("delete", 2, "more than 3")],

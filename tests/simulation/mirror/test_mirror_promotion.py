@@ -34,7 +34,6 @@ async def assert_refused(sites, reason):
     assert {"other", "t"} <= set(await mirror_topics(sites))
 
 
-@pytest.mark.quick
 @run_by(simulated)
 async def test_promotion_can_be_repeated(sites):
     prepare(sites)

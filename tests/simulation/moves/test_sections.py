@@ -163,7 +163,6 @@ def holds(on_move, before, after, target):
     return before == after == [of_controller] * 3
 
 
-@pytest.mark.quick
 @three_shards
 async def test_rows_move_as_declared(shards):
     await fill(shards)
@@ -208,7 +207,6 @@ async def test_forgotten_rows_fit_no_declaration(shards, *, monkeypatch):
         assert not any(holds(each, before[kind], after[kind], 2) for each in CHECKED)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("kind", kinds_with(OnMove.BLOCKS))
 def test_row_blocks_the_move(kind):
     async def story(shards):
@@ -226,7 +224,6 @@ def test_row_blocks_the_move(kind):
     sharded(story, node_count=1, replicated_log=tiered.SETTINGS, stores=stores)
 
 
-@pytest.mark.quick
 def test_only_the_bookkeeping_of_moves_is_unchecked():
     assert kinds_with(OnMove.BOOKKEEPING) == [
         tables.SHARD_TABLE,

@@ -16,7 +16,6 @@ FILES = sorted(Path(__file__).parent.glob("*.txt"))
 FIRST = "# A promise.\nnodes a b c\n----\nleader a\n"
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_scenario_gives_expected_output(path: Path, request: pytest.FixtureRequest) -> None:
     text = path.read_text()

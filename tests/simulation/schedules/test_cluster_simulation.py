@@ -40,7 +40,7 @@ def campaign(pytestconfig: pytest.Config) -> Campaign:
     return Campaign(seeds, counted.of(pytestconfig).schedules)
 
 
-@pytest.mark.seeds(SEED_COUNT, sample=SAMPLE_COUNT, quick=3)
+@pytest.mark.seeds(SEED_COUNT, sample=SAMPLE_COUNT)
 @pytest.mark.timeout(600)
 def test_invariants_hold_under_any_schedule(seed: int, campaign: Campaign) -> None:
     run = campaign.run(seed)

@@ -202,7 +202,6 @@ def test_drill(
     asyncio.run(story())
 
 
-@pytest.mark.quick
 def test_salvaged_cluster_serves_clients_and_notices_old_nodes(
     make_cluster: MakeCluster, store_url: str, tmp_path: Path
 ) -> None:

@@ -72,7 +72,6 @@ def test_worker_reaps_its_bridge(project):
     assert not os.path.exists(f"/proc/{bridge}")
 
 
-@pytest.mark.quick
 def test_killer_becomes_dead_letter_and_returns(project, log):
     project.worker()
     project.send("note", "first").get(TIMEOUT_S)

@@ -100,7 +100,6 @@ async def time_to_leader(cluster: ProcessCluster) -> float:
     return loop.time() - begin
 
 
-@pytest.mark.quick
 @pytest.mark.timeout(LONG_TIMEOUT_S)
 async def test_produce_is_exact_despite_leader_kill(
     cluster: ProcessCluster, tmp_path: Path

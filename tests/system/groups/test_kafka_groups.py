@@ -292,7 +292,6 @@ def test_consumer_protocol_never_has_two_owners(
         members.close()
 
 
-@pytest.mark.quick
 def test_admin_client_manages_groups(address: str, running_cluster: ProcessCluster) -> None:
     async def story() -> None:
         await running_cluster.leader()

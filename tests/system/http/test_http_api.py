@@ -93,7 +93,6 @@ def test_guide_shows_what_a_follower_answers(
     check_session(GUIDES / "http.md", tmp_path, nodes.addresses, places, rewrite)
 
 
-@pytest.mark.quick
 def test_records_keep_bytes_nulls_headers_and_times(api: Api) -> None:
     api.call("POST", "topics", {"name": "forms"})
     api.call("POST", "topics/forms/records?key=%C3%A4", data=b"\xff\x00")

@@ -96,7 +96,6 @@ class Writer:
         await until(reached, f"{wanted} records are acknowledged")
 
 
-@pytest.mark.quick
 def test_clients_read_each_others_records(address: str, running_cluster: ProcessCluster) -> None:
     async def story(cluster: ProcessCluster) -> None:
         await cluster.leader()

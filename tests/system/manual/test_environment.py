@@ -50,15 +50,17 @@ def test_make_repairs_each_mishap(tmp_path):
 @pytest.fixture
 def run_pytest(tmp_path):
     """Run pytest in a project with our set-up, after writing the given files of tests."""
-    (tmp_path / "tests" / "unit").mkdir(parents=True)
+    (tmp_path / "tests").mkdir()
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
     (tmp_path / "tests" / "support").symlink_to(ROOT / "tests" / "support")
-    variables = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
+    variables = without_pytest_variables()
 
     def run(files, *arguments):
         for name, text in files.items():
-            (tmp_path / "tests" / name).write_text(text)
+            path = tmp_path / "tests" / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
         command = [sys.executable, "-m", "pytest", *arguments]
         return subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
 
@@ -66,7 +68,7 @@ def run_pytest(tmp_path):
 
 
 def test_only_a_bare_pytest_selects_the_quick_tests(run_pytest):
-    files = dict.fromkeys(["unit/test_quick.py", "test_long.py"], NOTHING)
+    files = dict.fromkeys(["unit/state/test_quick.py", "unit/cli/test_other.py"], NOTHING)
     bare = run_pytest(files)
     assert bare.returncode == 0
     assert " 1 passed" in bare.stdout
@@ -76,19 +78,45 @@ def test_only_a_bare_pytest_selects_the_quick_tests(run_pytest):
 
 def test_quick_run_imports_only_files_with_quick_tests(run_pytest):
     files = {
-        "test_marked.py": f"import pytest\n@pytest.mark.quick\n{NOTHING}",
+        "replication/test_quick.py": NOTHING,
         "test_long.py": "raise SystemError",
-        "unit/test_slow.py": "import pytest\npytestmark = pytest.mark.slow\nraise SystemError",
-        "unit/test_full.py": f"import pytest\n@pytest.mark.full\n{NOTHING}",
+        "unit/cli/conftest.py": "raise SystemError",
+        "unit/cli/test_other.py": "raise SystemError",
+        "unit/state/test_slow.py": "pytestmark = pytest.mark.slow\nraise SystemError",
+        "unit/state/test_full.py": f"import pytest\n@pytest.mark.full\n{NOTHING}",
     }
     done = run_pytest(files, "-m", "quick", "--durations=1")
     assert done.returncode == 0
     assert " 1 passed, 1 deselected" in done.stdout
-    assert re.search(r"^ +\d+\.\ds tests$", done.stdout, re.MULTILINE)
+    assert re.search(r"^ +\d+\.\ds tests/replication$", done.stdout, re.MULTILINE)
 
 
 def test_quick_test_that_make_test_would_miss_fails_the_rest(run_pytest):
-    files = {"test_hidden.py": f"from pytest import mark as m\n@m.quick\n{NOTHING}"}
+    files = {"test_hidden.py": f"import pytest\n@pytest.mark.quick\n{NOTHING}"}
     done = run_pytest(files, "-m", "not quick")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
-    assert "`make test` would miss tests/test_hidden.py::test_nothing" in done.stderr
+    assert "remove the marker `quick` from tests/test_hidden.py::test_nothing" in done.stderr
+
+
+def test_ci_ends_with_the_names_of_failed_tests(run_pytest, tmp_path):
+    files = {
+        "test_bad.py": "def test_wrong(): assert 1 == 2\ndef test_broken(missing): pass",
+        "test_good.py": NOTHING,
+    }
+    names = "failed tests:\ntests/test_bad.py::test_broken\ntests/test_bad.py::test_wrong\n"
+    assert run_pytest(files, "tests").stdout.endswith(names)
+
+    (tmp_path / ".ci").mkdir()
+    shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
+    (tmp_path / ".ci" / "install").write_text("NEWEST_PYTHON=python")
+    failing = f"test-rest:\n\t{sys.executable} -m pytest --numprocesses 1 tests\n"
+    (tmp_path / "Makefile").write_text(f"{failing}.DEFAULT:\n\t@true\n")
+    done = subprocess.run(
+        [tmp_path / ".ci" / "run"], env=without_pytest_variables(), capture_output=True, text=True
+    )
+    assert done.returncode != 0
+    assert done.stdout.endswith(f" s  in all\nfailed step: make test-rest\n{names}")
+
+
+def without_pytest_variables():
+    return {name: value for name, value in os.environ.items() if "PYTEST" not in name}

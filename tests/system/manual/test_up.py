@@ -134,7 +134,6 @@ def follow_next_line(up: Up, process: subprocess.Popen[str]) -> None:
     subprocess.run([sys.executable, "-m", "distlog", *arguments], cwd=up.directory, check=True)
 
 
-@pytest.mark.quick
 def test_last_line_shows_next_command(up: Up) -> None:
     with up.start() as process:
         lines = lines_until(process, "Next, in another shell")

@@ -54,7 +54,6 @@ def prometheus(cluster: ProcessCluster, tmp_path: Path) -> Iterator[Prometheus]:
     made.stop()
 
 
-@pytest.mark.quick
 async def test_probes_answer_from_start_to_stop(cluster: ProcessCluster) -> None:
     node = cluster["n1"]
     cluster.start("n1")

@@ -39,7 +39,6 @@ def send(node, method, path, body=None):
         return session.request(method, node.console_url + path, json=body, timeout=60)
 
 
-@pytest.mark.quick
 def test_serializers_run_unmodified(nodes):
     nodes.start_missing()
     urls = [nodes[each].console_url for each in asyncio.run(nodes.followers())]

@@ -162,7 +162,6 @@ def test_encoded_copy_loses_the_header_of_its_old_schema(node, log, tmp_path):
     assert [log.decode(each) for each in log.consume("guids", end="latest")] == [7]
 
 
-@pytest.mark.quick
 def test_parquet_rows_get_the_schema(node, log, tmp_path, capsys):
     import pyarrow as pa
     import pyarrow.parquet as pq

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import grpc
 import grpc.aio
-import pytest
 
 from distlog.client import Rule
 from distlog.errors import InvalidRequest, NotAuthorized, OutcomeUnknown
@@ -30,7 +29,6 @@ KEPT_COUNT = 20
 ROUND_COUNT = 30
 
 
-@pytest.mark.quick
 async def test_policy_applies_everywhere_and_after_restart(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:

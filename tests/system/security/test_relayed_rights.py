@@ -80,7 +80,7 @@ async def not_relayed(call):
 
 @pytest.mark.parametrize(
     ("node_ids", "shards"),
-    [pytest.param(["n1", "n2"], 1, marks=pytest.mark.quick), (["n1"], 2)],
+    [(["n1", "n2"], 1), (["n1"], 2)],
     ids=["through a follower", "through another shard"],
 )
 async def test_leader_decides_and_audits(make_cluster, tmp_path, node_ids, shards):

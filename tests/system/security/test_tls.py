@@ -44,7 +44,6 @@ def pki(shared_cluster: ProcessCluster, tmp_path_factory: pytest.TempPathFactory
     return directory
 
 
-@pytest.mark.quick
 @pytest.mark.usefixtures("pki")
 async def test_parity_b16_tls_nodes_hold_each_record_once(running_cluster: ProcessCluster) -> None:
     cluster = running_cluster

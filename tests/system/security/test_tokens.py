@@ -88,7 +88,6 @@ def issuer():
         yield running
 
 
-@pytest.mark.quick
 def test_each_port_takes_good_tokens_and_refuses_bad_ones(make_cluster, issuer, tmp_path: Path):
     pki = Pki(tmp_path / "pki")
     token_file = tmp_path / "token"

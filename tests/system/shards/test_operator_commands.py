@@ -2,14 +2,11 @@
 
 import json
 
-import pytest
-
 from tests.support.process_cluster import until
 from tests.system.commands import run
 from tests.system.member_changes import come_by
 
 
-@pytest.mark.quick
 async def test_commands_reach_every_shard(make_cluster):
     cluster = make_cluster(("n1",), shards=2)
     first = cluster["n1"]

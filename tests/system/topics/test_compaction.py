@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import KafkaConsumer
@@ -68,7 +67,6 @@ def survivors(written: list[Seen]) -> list[Seen]:
     return sorted(each for each in latest.values() if each[2] is not None or each is written[-1])
 
 
-@pytest.mark.quick
 async def test_clients_read_a_compacted_topic_across_a_failover(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(NODE_IDS, "--retention-interval-s", "0.1")
     address = cluster.serve_kafka()

@@ -137,7 +137,6 @@ async def look_at_what_is_kept(cluster: ProcessCluster, start_offset: int) -> No
     assert described["retention_size"] == RETENTION_SIZE
 
 
-@pytest.mark.quick
 @pytest.mark.timeout(120)
 async def test_topics_are_managed_through_any_node(running_cluster: ProcessCluster) -> None:
     cluster = running_cluster

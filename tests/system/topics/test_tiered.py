@@ -54,7 +54,6 @@ async def archived(client: Client, topic: str) -> None:
         await client.produce(value, topic=topic)
 
 
-@pytest.mark.quick
 async def test_history_outlives_the_local_files_and_the_cluster(
     make_cluster: MakeCluster, store_url: str
 ) -> None:

@@ -152,7 +152,6 @@ def test_new_instance_fences_and_aborts(node: testing.Cluster) -> None:
     assert confluent_read(node, topic) == distlog_read(node, topic) == [(1, b"plain")]
 
 
-@pytest.mark.quick
 def test_offsets_commit_with_their_transaction(node: testing.Cluster) -> None:
     topic = new_topic(node, "offsets")
     producer = new_producer(node, topic)

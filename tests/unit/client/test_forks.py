@@ -8,7 +8,16 @@ import pytest
 
 from distlog import testing
 
-pytestmark = pytest.mark.slow
+SLOW_PROGRAMS = (
+    "parent_keeps_its_objects",
+    "async_clients",
+    "other_library_has_used_grpcio",
+    "token_function_runs_at_fork",
+    "child_of_multiprocessing_flushes",
+    "children_of_billiard_flush",
+    "child_frees_no_ended_call",
+    "fork_during_import_of_h2",
+)
 
 
 @pytest.fixture(scope="module")
@@ -19,17 +28,7 @@ def shards():
 
 @pytest.mark.parametrize(
     "program",
-    [
-        pytest.param("children_write", marks=pytest.mark.quick),
-        "parent_keeps_its_objects",
-        "async_clients",
-        "other_library_has_used_grpcio",
-        "token_function_runs_at_fork",
-        "child_of_multiprocessing_flushes",
-        "children_of_billiard_flush",
-        "child_frees_no_ended_call",
-        "fork_during_import_of_h2",
-    ],
+    ["children_write", *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW_PROGRAMS)],
 )
 def test_fork(program, shards, tmp_path):
     variables = {"DISTLOG_SERVER": shards.address, "LOG_DIRECTORY": str(tmp_path)}
