@@ -37,11 +37,11 @@ NEVER_S = 600.0
 
 
 def table(heading: str, page: Path = PAGE) -> list[list[str]]:
-    """Return the cells of the table whose first column has this heading."""
+    """Return the cells of the table whose first column has this heading, in one row for each exit."""
     text = page.read_text().partition(f"\n| {heading} |")[2].partition("\n\n")[0]
     rows = [line.strip("| ").split(" | ") for line in text.splitlines()[2:]]
     assert rows, f"{page} has no table {heading!r}"
-    return rows
+    return [[way, *cells] for ways, *cells in rows for way in ways.split("; ")]
 
 
 def opened(kind: str, place: str) -> Any:

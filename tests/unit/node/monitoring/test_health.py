@@ -247,7 +247,7 @@ def table() -> dict[str, tuple[str, ...]]:
     """Return each state's documented responses: two HTTP codes, and three gRPC yes-or-nos."""
     lines = PAGE.read_text("utf-8").partition("| state |")[2].partition("\n\n")[0].splitlines()
     rows = [[cell.strip() for cell in line.strip("| ").split("|")] for line in lines[2:]]
-    return {row[0]: tuple(row[1:6]) for row in rows}
+    return {state: tuple(row[1:6]) for row in rows for state in row[0].split("; ")}
 
 
 @pytest.mark.parametrize("row", ROWS)
