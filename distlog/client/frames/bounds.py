@@ -6,8 +6,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, TypeGuard
 
+from distlog.base.task_group import map_concurrently
 from distlog.client.consuming.consumer import LATEST, AtTime, Bound
+from distlog.client.consuming.time_search import SEARCH_COUNT_MAX
 from distlog.client.transport.placement import TopicPart
+from distlog.client.values import PartitionRange
 from distlog.errors import InvalidRequest, OffsetOutOfRange, PartitionNotFound
 
 
@@ -44,11 +47,9 @@ class Bounds:
         """
         starts = self._offsets("start", self.start, topic)
         ends = self._offsets("end", self.end, topic)
-        found = []
-        for each in topic.partitions:
+
+        async def extent_of(each: PartitionRange) -> Extent:
             number = each.partition
-            if ends and number not in ends:
-                continue
             start = starts.get(number, each.start_offset)
             end = min(ends.get(number, each.stable_offset), each.stable_offset)
             if not each.start_offset <= start <= each.high_watermark:
@@ -63,8 +64,10 @@ class Bounds:
             if self.in_time_order and _is_searchable(self.until_ms):
                 end = min(end, await offset_for_time(number, self.until_ms))
             follows_trim = number not in starts and start == each.start_offset
-            found.append(Extent(number, start, max(start, end), follows_trim))
-        return found
+            return Extent(number, start, max(start, end), follows_trim)
+
+        chosen = [each for each in topic.partitions if not ends or each.partition in ends]
+        return await map_concurrently(extent_of, chosen, SEARCH_COUNT_MAX)
 
     def _offsets(self, name: str, given: Bound, topic: TopicPart) -> dict[int, int]:
         count = topic.partition_count
