@@ -44,6 +44,7 @@ from distlog.cluster.peers import Peers
 from distlog.cluster.queues.across_shards import QueuesAcrossShards
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
+from distlog.cluster.queues.disk_cache import DiskCache
 from distlog.cluster.queues.job_changes import JobChanges
 from distlog.cluster.queues.job_list import JobList
 from distlog.cluster.queues.mirrored import MirroredQueues
@@ -184,8 +185,9 @@ class ReplicatedLog:
         self.controller_facts = ControllerFacts(
             attachment, self.shards, self.groups, lambda: self.status(with_topics=False)
         )
+        disk_cache = DiskCache(archive.disk, archive.data_dir, read_worker)
         self.queues: QueueCoordinator = QueueCoordinator(
-            attachment, reads, writes, self.clock, read_worker, capacity, self.shards
+            attachment, reads, writes, self.clock, read_worker, disk_cache, capacity, self.shards
         )
         self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock, self.shards)
         self.queues_across_shards = QueuesAcrossShards(

@@ -124,7 +124,8 @@ class MediumFile:
             assert not self.map_count, (
                 "close the maps of a file before it grows: their bytes would not follow"
             )
-            content = _zeros(max(_whole_pages(size), min(2 * len(self.content), 1 << 26)))
+            spare_size = min(len(self.content), 1 << 26)
+            content = _zeros(max(_whole_pages(size), len(self.content) + spare_size))
             content[: self.size] = memoryview(self.content)[: self.size]
             self.content = content
         if size < self.size:

@@ -29,6 +29,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     schedule      finds delayed rows in the order of their times
     capacity      the limits of delayed, retried and blocked jobs
     record_cache  reads and decodes records
+    disk_cache    keeps archived batches on the disk while their jobs become due
 
     take     wait -> read -> lock -> confirm leadership -> deliveries
     settle   unlock -> propose -> applied -> confirmed

@@ -13,6 +13,7 @@ from distlog.base.runtime import Worker
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic
 from distlog.cluster.queues.dead_letter_places import DeadLetterPlaces
+from distlog.cluster.queues.disk_cache import DiskCache
 from distlog.cluster.queues.dispatch import Member
 from distlog.cluster.queues.folding import Folding
 from distlog.cluster.queues.job_cutover import JobCutover
@@ -54,6 +55,7 @@ class QueueCoordinator:
         writes: Writes,
         clock: LeaderClock,
         worker: Worker,
+        disk_cache: DiskCache,
         capacity: Capacity,
         shards: Shards,
     ) -> None:
@@ -63,7 +65,7 @@ class QueueCoordinator:
         self._shards = shards
         self.capacity = capacity
         self.running = RunningQueues(attachment, reads, clock, capacity)
-        self.records = RecordCache(reads, worker)
+        self.records = RecordCache(reads, worker, disk_cache)
         self.unread_delays = UnreadDelays(reads, worker)
         self.starts = Starts(attachment, reads, writes, clock, shards.owners)
         places = DeadLetterPlaces(attachment, writes, shards)

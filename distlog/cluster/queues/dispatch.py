@@ -326,6 +326,10 @@ class Dispatcher:
         if self.surplus_from is not None:
             self.surplus_from = max(self.surplus_from, end)
 
+    def is_taken(self, offset: int) -> bool:
+        """Tell whether a record is locked, or its outcome is proposed but not applied."""
+        return offset in self.locks or offset in self.settling
+
     def is_open(self, settings: QueueSettings) -> bool:
         """Tell whether `fill` may lock more records."""
         has_free_locks = len(self.locks) + self.failing_count < settings.lock_count_max

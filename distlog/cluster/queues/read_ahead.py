@@ -57,9 +57,14 @@ async def _pick_until(
         picked_count = 0
         if records.find_pick(reader, offset) is None:
             await asyncio.sleep(0)
-            rows = dispatcher.position.rows
             picked_count = await records.pick(
-                reader, dispatcher.partition, offset, rows, all_count=all_count, committed=committed
+                reader,
+                dispatcher.partition,
+                offset,
+                dispatcher.position.rows,
+                is_taken=dispatcher.is_taken,
+                all_count=all_count,
+                committed=committed,
             )
         pick = records.find_pick(reader, offset)
         assert pick is not None, "`pick` keeps the wanted record"

@@ -5,6 +5,8 @@ records than were asked for, in one of two forms.  A *chunk* has the records tha
 *Picks* are for jobs that are delivered in the order of their due times: they are the single records
 of the batch that are due soonest.  An ordered queue picks the next jobs of each key, because its
 heads can lie far apart.
+
+An archived batch with more jobs than its picks goes to the disk (disk_cache.py).
 """
 
 from __future__ import annotations
@@ -14,11 +16,14 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from functools import partial
+from itertools import filterfalse, islice
+from typing import NamedTuple
 
 import numpy as np
 
 from distlog.base.runtime import Worker
+from distlog.cluster.queues.disk_cache import DiskCache
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import not_found
@@ -170,12 +175,20 @@ def soonest_offsets(rows: RowArray, within: range, count_max: int) -> list[int]:
     return offsets
 
 
+class _Plan(NamedTuple):
+    """The arguments of `decode_picks`."""
+
+    offsets: list[int]
+    size_max: int
+
+
 class RecordCache:
     """The last chunk of each reader, and the picks of all readers."""
 
-    def __init__(self, reads: TopicReads, worker: Worker) -> None:
+    def __init__(self, reads: TopicReads, worker: Worker, disk_cache: DiskCache) -> None:
         self._reads = reads
         self._worker = worker
+        self.disk_cache = disk_cache
         # The least recently read first.
         self._chunks: OrderedDict[Hashable, Chunk] = OrderedDict()
         self._size = 0
@@ -200,6 +213,16 @@ class RecordCache:
     def find_pick(self, key: Hashable, offset: int) -> Chunk | None:
         return self._picks.get((key, offset))
 
+    def needs_download(
+        self, key: Hashable, partition: Partition, offset: int, *, committed: bool
+    ) -> bool:
+        """Tell whether `pick` would need the object store for a record."""
+        return (
+            partition.is_remote(offset)
+            and self.find_pick(key, offset) is None
+            and not self.disk_cache.offsets_around((partition.partition_id, committed), offset)
+        )
+
     def drop_pick(self, key: Hashable, offset: int) -> None:
         pick = self._picks.pop((key, offset), None)
         if pick is not None:
@@ -210,6 +233,7 @@ class RecordCache:
         self._size = 0
         self._picks.clear()
         self._picks_size = 0
+        self.disk_cache.stop()
 
     async def read(
         self,
@@ -251,6 +275,7 @@ class RecordCache:
         offset: int,
         rows: Rows,
         *,
+        is_taken: Callable[[int], bool],
         all_count: int,
         committed: bool,
     ) -> int:
@@ -264,6 +289,7 @@ class RecordCache:
             partition: The partition of the record.
             offset: The offset of the record.
             rows: The unfinished records of the reader.
+            is_taken: Tells whether a job was delivered.  Its row stays until its outcome is stored.
             all_count: The number of delayed and retried jobs of all readers.
             committed: Whether aborted records are gaps.
 
@@ -273,19 +299,35 @@ class RecordCache:
         Raises:
             DistlogError: As `TopicReads.read` does.
         """
-        near_count = len(rows.array(offset, offset + CHUNK_COUNT_MAX))
-        read_size = READ_SIZE * near_count // CHUNK_COUNT_MAX
-        batches = await self._batches(partition, offset, read_size, committed, waits=False)
-        within = range(max(batches[0].base_offset, partition.start_offset), batches[-1].next_offset)
-        near = rows.array(within.start, within.stop)
-        is_scheduled = (near["due_ms"] > 0) | (near["delivery_count"] > 0)
-        near = near[is_scheduled & ~are_folded(near)]
-        share = min(1.0, int(job_counts(near).sum()) / max(1, all_count))
-        # Half of the cache is for jobs that came earlier or later than their share suggests.
-        size_max = max(PICKED_SIZE_MIN, int(share * PICKS_SIZE_MAX / 2))
-        count_max = min(size_max // PICK_OVERHEAD_SIZE, CHUNK_COUNT_MAX)
-        others = soonest_offsets(near, within, count_max)
-        return await self._keep_picks(key, batches, offset, others, size_max)
+
+        def plan(stored: range) -> _Plan:
+            within = range(max(stored.start, partition.start_offset), stored.stop)
+            near = rows.array(within.start, within.stop)
+            is_scheduled = (near["due_ms"] > 0) | (near["delivery_count"] > 0)
+            near = near[is_scheduled & ~are_folded(near)]
+            share = min(1.0, int(job_counts(near).sum()) / max(1, all_count))
+            # Half of the cache is for jobs that came earlier or later than their share suggests.
+            size_max = max(PICKED_SIZE_MIN, int(share * PICKS_SIZE_MAX / 2))
+            count_max = min(size_max // PICK_OVERHEAD_SIZE, CHUNK_COUNT_MAX)
+            soonest = soonest_offsets(near, within, count_max)
+            return self._plan(key, offset, list(filterfalse(is_taken, soonest)), size_max)
+
+        disk_key = (partition.partition_id, committed)
+        picks = None
+        if stored := self.disk_cache.offsets_around(disk_key, offset):
+            offsets, size_max = plan(stored)
+            decode_stored = partial(decode_picks, offsets=offsets, size_max=size_max)
+            picks = await self.disk_cache.read(disk_key, offset, decode_stored)
+        if picks is None:
+            near_count = len(rows.array(offset, offset + CHUNK_COUNT_MAX))
+            read_size = READ_SIZE * near_count // CHUNK_COUNT_MAX
+            batches = await self._batches(partition, offset, read_size, committed, waits=False)
+            stored = range(batches[0].base_offset, batches[-1].next_offset)
+            picks = await self._decode_picks(batches, *plan(stored))
+            if partition.is_remote(offset) and _has_more_jobs(rows, stored, len(picks)):
+                await self.disk_cache.keep(disk_key, batches)
+        self._keep_picks(key, picks)
+        return len(picks)
 
     async def pick_lines(
         self,
@@ -312,24 +354,20 @@ class RecordCache:
         # The first job of each line, then the second, and so on.
         ranked = sorted([place for line in lines for place in enumerate(line)])
         others = [other for _, other in ranked[:CHUNK_COUNT_MAX]]
-        await self._keep_picks(key, batches, offset, others, line_size * len(lines))
+        plan = self._plan(key, offset, others, line_size * len(lines))
+        self._keep_picks(key, await self._decode_picks(batches, *plan))
 
-    async def _keep_picks(
-        self,
-        key: Hashable,
-        batches: Sequence[StoredBatch],
-        offset: int,
-        others: Sequence[int],
-        size_max: int,
-    ) -> int:
-        """Keep the record at `offset`, and the first `size_max` bytes of the others."""
+    def _plan(self, key: Hashable, offset: int, others: Sequence[int], size_max: int) -> _Plan:
+        """Plan to pick the record at `offset`, and the first `size_max` bytes of the others."""
         offsets = [offset]
         for each in others:
             if (kept := self.find_pick(key, each)) is not None:
                 size_max -= kept.size
             elif each != offset:
                 offsets.append(each)
-        picks = await self._decode_picks(batches, offsets, size_max)
+        return _Plan(offsets, size_max)
+
+    def _keep_picks(self, key: Hashable, picks: Sequence[Chunk]) -> None:
         # The wanted record is added last, so that no other pick evicts it.
         for pick in reversed(picks):
             self.drop_pick(key, pick.first)
@@ -338,7 +376,6 @@ class RecordCache:
                 self._picks_size -= evicted.size
             self._picks[key, pick.first] = pick
             self._picks_size += pick.size
-        return len(picks)
 
     async def read_each(
         self, partition: Partition, offsets: Iterable[int], *, committed: bool
@@ -383,6 +420,11 @@ class RecordCache:
         if self._reads.extent(partition.name).partition_id != partition.partition_id:
             raise not_found(partition.name)
         return batches
+
+
+def _has_more_jobs(rows: Rows, within: range, count: int) -> bool:
+    """Tell whether the rows have more than `count` jobs within a range."""
+    return int(job_counts(rows.array(within.start, within.stop), within.start).sum()) > count
 
 
 def _is_small(batches: Sequence[StoredBatch]) -> bool:

@@ -310,6 +310,7 @@ class Takes:
                     partition,
                     wanted.offset,
                     dispatcher.position.rows,
+                    is_taken=dispatcher.is_taken,
                     all_count=usage.delayed_count + usage.retry_row_count,
                     committed=committed,
                 )
@@ -357,9 +358,9 @@ class Takes:
 
     def _prefetch_parked(self, dispatcher: Dispatcher, committed: bool) -> None:
         partition = dispatcher.partition
+        reader = (dispatcher, committed)
         for offset in dispatcher.next_parked(PREFETCH_COUNT):
-            is_picked = self._records.find_pick((dispatcher, committed), offset) is not None
-            if not is_picked and partition.is_remote(offset):
+            if self._records.needs_download(reader, partition, offset, committed=committed):
                 self._reads.remote.prefetch(partition, offset)
 
 

@@ -62,6 +62,7 @@ class QueueUpkeep:
 
     def tick(self) -> None:
         """Begin the work that is due."""
+        self._records.disk_cache.tick(is_needed=self._scheduled_count() > 0)
         if self._attachment.state.queues.by_name:
             self._sweeps.tick(self._sweep)
         if self._running.by_name:
@@ -115,9 +116,12 @@ class QueueUpkeep:
             for dispatcher in queue.dispatchers.values()
             if dispatcher.position.rows.usage.delayed_count
         ]
+        await read_ahead(self._records, readers, self._clock.wall_ms(), self._scheduled_count())
+
+    def _scheduled_count(self) -> int:
+        """Return the number of delayed and retried jobs of all queues."""
         usage = self._attachment.state.queues.usage
-        all_count = usage.delayed_count + usage.retry_row_count
-        await read_ahead(self._records, readers, self._clock.wall_ms(), all_count)
+        return usage.delayed_count + usage.retry_row_count
 
     async def _search_unread(self) -> None:
         places = [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
+import pyarrow
 import pytest
 
 from distlog.cluster.replica.cluster_level import ANSWER_TIME_S
@@ -74,6 +75,26 @@ def test_due_jobs_of_one_partition_are_downloaded_together(small_cache, monkeypa
         cost = await history.measure(History.due_jobs, SLOW)
         assert cost.downloaded_size < 3 * shape.size
         assert cost.time_s < shape.batch_count * SLOW.latency_s / 2
+
+    with_history(shape, story)
+
+
+@pytest.mark.parametrize("shape", [Shape(1, 60, 20, 4000), Shape(12, 5, 20, 4000)], ids=str)
+def test_jobs_that_are_due_in_random_order_are_downloaded_once(shape, monkeypatch):
+    # Memory holds a small part of the jobs.
+    scale_cache(monkeypatch, 64)
+    monkeypatch.setattr("distlog.cluster.queues.record_cache.PICKS_SIZE_MAX", 1 << 20)
+    monkeypatch.setattr("distlog.cluster.queues.record_cache.CACHE_SIZE_MAX", 1 << 18)
+    monkeypatch.setattr("tests.simulation.object_store.replays.DELAY_MS", 60_000)
+    monkeypatch.setattr("tests.simulation.object_store.replays.DUE_SPAN_MS", 10_000)
+
+    async def story(history):
+        cost = await history.measure(History.due_jobs, SLOW)
+        assert cost.downloaded_size < 1.5 * shape.size
+        assert cost.time_s < 13
+        records = history.log.queues.records
+        assert not records._picks, "no job is picked after its delivery"
+        assert records.disk_cache._file is None
 
     with_history(shape, story)
 
@@ -164,7 +185,13 @@ def test_other_searches_of_many_partitions_overlap():
             ):
                 return [each.offset async for each in found if each.offset < 2]
 
-        for search in (by_kafka, by_consumer):
+        async def by_scan():
+            async with client_of(history.cluster) as client:
+                scan = await client.scan(TOPIC, start=datetime.fromtimestamp(time_ms / 1000, UTC))
+                table = pyarrow.Table.from_batches([batch async for batch in scan])
+                return [offset for offset in table["_offset"].to_pylist() if offset < 2]
+
+        for search in (by_kafka, by_consumer, by_scan):
             history.use_store(DISTANT)
             began_at = loop.time()
             assert await search() == [1] * shape.partition_count
