@@ -19,6 +19,7 @@ from distlog.base.object_store.interface import (
 from distlog.errors import DistlogError, ObjectStoreFailed
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.listing import SegmentListing, first_fault, has_segment
+from distlog.storage.page_checksums import put_checksums
 from distlog.storage.remote_segment import check_object
 from distlog.storage.segment_files import SUFFIXES, remove_segment, segment_path
 from distlog.storage.segment_object import LogSegment, parts_of
@@ -84,6 +85,8 @@ def copy_object(
     An error that reports damage refers to the backup's object, not to the copy.
     """
     if is_intact(check_object, new_store, new_key, listing):
+        # An interrupted restore may have left the object without its checksums.
+        put_checksums(new_store, new_key, listing)
         return
     try:
         put_checked(
@@ -103,6 +106,7 @@ def put_checked(new_store: ObjectStore, key: str, listing: SegmentListing, chunk
     new_store.put(key, chunks)
     try:
         check_object(new_store, key, listing)
+        put_checksums(new_store, key, listing)
     except ObjectStoreFailed as error:
         if not is_damage(error):
             raise

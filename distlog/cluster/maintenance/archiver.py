@@ -69,6 +69,7 @@ from distlog.state.kinds.archiving import is_tiered
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition
 from distlog.storage.listing import SegmentListing, checksum_of, scan_segment
+from distlog.storage.page_checksums import PAGES_SUFFIX, has_pages, put_checksums
 from distlog.storage.remote_segment import check_object
 from distlog.storage.segment import Segment
 from distlog.storage.segment_files import TABLE, segment_path
@@ -417,6 +418,8 @@ class Archiver:
             chunks = Chunks(lambda: object_chunks(disk, path, archived.listing))
             key = _key_of(partition, archived)
             self.uploaded_size += await self.workers.submit(upload, store, key, chunks)
+            if has_pages(archived.listing):
+                await self.workers.submit(put_checksums, store, key, archived.listing)
         except (CorruptBatch, DiskFailed) as error:
             if not _is_current(state, partition) or frozen.next_offset <= partition.start_offset:
                 raise InvalidRequest("archive", "the segment was deleted meanwhile") from error
@@ -660,7 +663,8 @@ def garbage_of(store: ObjectStore, cluster_id: str, horizon: Horizon) -> list[st
     keys = []
     for key, _ in store.list(cluster_prefix(cluster_id)):
         # A node that crashes during an upload leaves a partial file in a directory.
-        place = parse_key(cluster_id, key.partition(PARTIAL)[0])
+        segment_key = key.partition(PARTIAL)[0].removesuffix(PAGES_SUFFIX)
+        place = parse_key(cluster_id, segment_key)
         if place is not None and horizon.is_garbage(*place):
             keys.append(key)
             if len(keys) == ARCHIVED_COUNT_MAX:

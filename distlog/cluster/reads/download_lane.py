@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
+from typing import Any
 
 # A read may begin its downloads while fewer downloads and fewer bytes than this are running.
 DOWNLOAD_COUNT_MAX = 32
@@ -25,7 +26,7 @@ class DownloadLane:
     def __init__(self, has_memory: Callable[[], bool]) -> None:
         self._has_memory = has_memory
         # When each running download began, the oldest first.
-        self.began_at: dict[asyncio.Future[bytes], float] = {}
+        self.began_at: dict[asyncio.Future[Any], float] = {}
         self._size = 0
         # The futures that wake the waiting reads, by what they want, the oldest first.
         self._waiting: OrderedDict[Hashable, asyncio.Future[None]] = OrderedDict()
@@ -40,7 +41,7 @@ class DownloadLane:
     def has_waiting(self) -> bool:
         return bool(self._waiting)
 
-    def add(self, download: asyncio.Future[bytes], size: int, now: float) -> None:
+    def add(self, download: asyncio.Future[Any], size: int, now: float) -> None:
         """Count a download until it ends."""
 
         def ended(_download: object) -> None:

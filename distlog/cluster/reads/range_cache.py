@@ -13,6 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from dataclasses import dataclass
 from operator import attrgetter
+from typing import Any
 
 # The cache evicts ranges beyond this count, however small they are.
 RANGE_COUNT_MAX = 20_000
@@ -28,7 +29,7 @@ class CachedRange:
     key: str
     start: int
     end: int
-    download: asyncio.Future[bytes]
+    download: asyncio.Future[Any]
     # None until the download has ended.
     data: bytes | None = None
 

@@ -13,25 +13,22 @@ Three rules keep the downloads close to the reads (docs/decisions/0142-downloads
 - A read downloads only the batches that it asks for.
 - Reading ahead follows the speed of a reader, so single reads and slow readers cause none.
 - No download evicts a range that still waits for its reader.  It waits for room instead.
+
+No row of a batch table is used before a checksum has tied it to the replicated state.  A small
+table is checked whole at its first read, and a large one page by page (storage/page_checksums.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import zlib
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from distlog.base.object_store.interface import (
-    UNAVAILABLE,
-    ObjectStore,
-    damaged_object,
-    read_chunks,
-)
+from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore, damaged_object
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.reads.download_lane import DOWNLOAD_COUNT_MAX, DownloadLane
 from distlog.cluster.reads.range_cache import CachedRange, RangeCache
@@ -42,6 +39,13 @@ from distlog.state.archive import ArchivedSegment
 from distlog.state.topics import Partition
 from distlog.storage.batch_table import BatchRow
 from distlog.storage.listing import SegmentListing
+from distlog.storage.page_checksums import (
+    PAGE_SIZE,
+    checked_table,
+    checksums_of,
+    get_checksums,
+    has_pages,
+)
 from distlog.storage.remote_segment import remote_segment
 from distlog.storage.segment import Segment
 from distlog.storage.segment_files import TABLE
@@ -79,7 +83,7 @@ TABLE_CACHE_SIZE = 16 << 20
 # Tables are downloaded in ranges of this size.  The check of a table leaves the first in the cache.
 TABLE_RANGE_SIZE = 128 << 10
 # A slow stream takes smaller ranges, so that the cache has room for one of every partition.
-TABLE_RANGE_SIZE_MIN = 8 << 10
+TABLE_RANGE_SIZE_MIN = PAGE_SIZE
 # Readers get an error after this time.  The download goes on.
 STALL_S = 10.0
 # Readers of an object get its last error for this long, before the node asks the store again.
@@ -225,8 +229,6 @@ class RemoteReads:
     def has_begun(self, partition: Partition, offset: int) -> bool:
         """Tell whether any of the batch of an archived offset is cached or downloading."""
         source = _source_of(partition, _segment_at(partition, offset), None)
-        if source.key not in self._checked:
-            return False
         try:
             row = self._segment(source).batch_of(offset)
         except (_NotCached, CorruptBatch):
@@ -240,7 +242,7 @@ class RemoteReads:
             raise self._failed(key, no_store())
         try:
             if key not in self._checked:
-                raise self._waiting_for(source, self._checks.get(key) or self._check_table(source))
+                self._require_check(source)
             return use(self._segment(source))
         except CorruptBatch as error:
             # The next read downloads the object again, which an operator may have replaced by then.
@@ -338,17 +340,25 @@ class RemoteReads:
 
     # --- Tables ----------------------------------------------------------------------------------
 
-    def _check_table(self, source: _Source) -> asyncio.Future[Any]:
-        """Begin the check of an object's table, and return what the read awaits."""
+    def _require_check(self, source: _Source) -> None:
+        """Raise Downloading for an unchecked table, unless its pages can be checked one by one."""
         key = source.key
-        if not self._has_room(source):
-            return _lane_of(source).turn((key, 0))
+        if key not in self._checks:
+            if has_pages(source.archived.listing):
+                return
+            if not self._has_room(source):
+                raise self._waiting_for(source, _lane_of(source).turn((key, 0)))
+            self._check_table(source)
+        raise self._waiting_for(source, self._checks[key])
+
+    def _check_table(self, source: _Source) -> None:
+        """Begin the check of a whole table."""
+        key = source.key
         listing = source.archived.listing
-        check = self.workers.submit(_checked_table, self._store, key, listing)
+        check = self.workers.submit(_first_range, self._store, key, listing)
         check.add_done_callback(partial(self._table_checked, key, listing.counts.table_size))
         _lane_of(source).add(check, listing.counts.table_size, self._clock.monotonic())
         self._checks[key] = check
-        return check
 
     def _table_checked(self, key: str, size: int, check: asyncio.Future[bytes]) -> None:
         del self._checks[key]
@@ -379,8 +389,36 @@ class RemoteReads:
             range_start = start - start % size
             range_end = min(end + -end % size, part.size)
             for gap in cache.gaps(key, range_start, range_end):
-                self._download(source, cache, gap.start, gap.stop)
+                if key in self._checked:
+                    self._download(source, cache, gap.start, gap.stop)
+                else:
+                    self._download_pages(source, gap.start, gap.stop)
         raise self._waiting_for(source, _last_download(cache.within(key, start, end)))
+
+    def _download_pages(self, source: _Source, start: int, end: int) -> None:
+        """Download pages of an unchecked table, together with their checksums."""
+        assert self._store is not None
+        pages = self.workers.submit(self._store.get, source.key, start, end - start)
+        checksums = self.workers.submit(get_checksums, self._store, source.key, start, end)
+        download = asyncio.gather(pages, checksums)
+        cached = CachedRange(source.key, start, end, download)
+        self._tables.reserve(cached)
+        download.add_done_callback(partial(self._pages_arrived, source, cached))
+        _lane_of(source).add(download, cached.size, self._clock.monotonic())
+
+    def _pages_arrived(
+        self, source: _Source, cached: CachedRange, download: asyncio.Future[tuple[bytes, bytes]]
+    ) -> None:
+        with suppress(ObjectStoreFailed):
+            pages, checksums = download.result()
+            self.downloaded_size += len(pages) + len(checksums)
+            if checksums == checksums_of(source.archived.listing, pages):
+                self._fill(self._tables, cached, pages)
+                return
+        # The checksums may be missing or damaged, so only the whole table can decide.
+        self._tables.remove(cached)
+        if source.key not in self._checked and source.key not in self._checks:
+            self._check_table(source)
 
     # --- Downloads -------------------------------------------------------------------------------
 
@@ -464,23 +502,15 @@ def _lane_of(source: _Source) -> DownloadLane:
     return source.lane
 
 
-def _last_download(ranges: list[CachedRange]) -> asyncio.Future[bytes]:
+def _last_download(ranges: list[CachedRange]) -> asyncio.Future[Any]:
     return next(cached.download for cached in reversed(ranges) if cached.data is None)
 
 
-def _checked_table(store: ObjectStore, key: str, listing: SegmentListing) -> bytes:
-    """Verify the batch table of an object, and return the table's first range.  Blocks.
-
-    The replicated checksum of the table proves that the object holds this very segment.
-    """
+def _first_range(store: ObjectStore, key: str, listing: SegmentListing) -> bytes:
+    """Verify the batch table of an object, and return the table's first range.  Blocks."""
     first = b""
-    checksum = 0
-    table_part, _, _ = parts_of(listing)
-    for chunk in read_chunks(store, key, table_part.size):
+    for chunk in checked_table(store, key, listing):
         first = first or chunk[:TABLE_RANGE_SIZE]
-        checksum = zlib.crc32(chunk, checksum)
-    if checksum != listing.table_crc32:
-        raise damaged_object(store.url, key, "the checksum of its batch table is wrong")
     return first
 
 

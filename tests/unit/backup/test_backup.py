@@ -876,6 +876,26 @@ class SmallDisk(RealDisk):
         return 9 * len(VALUES[0])
 
 
+def test_restored_history_gets_the_checksums_of_its_pages(original, tmp_path, monkeypatch):
+    monkeypatch.setattr("distlog.storage.page_checksums.WHOLE_SIZE_MAX", 0)
+    contents = original.contents(newest(original), 0)
+    history = FaultyStore()
+    target = Target(SmallDisk(), str(tmp_path / "data"), "n1", history)
+
+    def fail_at_checksums(_operation, key):
+        if key.endswith(".pages"):
+            raise ObjectStoreFailed(history.url, UNAVAILABLE, "killed")
+
+    history.hook = fail_at_checksums
+    with pytest.raises(ObjectStoreFailed, match="killed"):
+        restore(original, contents, target, Random(1), ignore)
+    history.hook = None
+    restore(original, contents, target, Random(2), ignore)
+    keys = sorted(objects_of(history))
+    assert keys[1::2] == [f"{key}.pages" for key in keys[::2]]
+    assert len(keys) == 6
+
+
 def test_history_beyond_the_disk_needs_a_store(original: Repository, tmp_path: Path) -> None:
     contents = original.contents(newest(original), 0)
     path = str(tmp_path / "data")
