@@ -10,7 +10,7 @@ Every failure is an ObjectStoreFailed.
 
 Three rules keep the downloads close to the reads (docs/decisions/0142-downloads-follow-reads.md):
 
-- A read downloads only the batches that it asks for.
+- A read downloads only the batches that it asks for, or a little more to save a round trip.
 - Reading ahead follows the speed of a reader, so single reads and slow readers cause none.
 - No download evicts a range that still waits for its reader.  It waits for room instead.
 
@@ -76,9 +76,14 @@ AHEAD_SIZE_MAX = 16 << 20
 FIRST_AHEAD_SIZE = 2 << 20
 BULK_READ_SIZE_MIN = 256 << 10
 FIRST_AHEAD_DOWNLOAD_COUNT_MAX = 12
-# The limit for a read of a single batch.
-SINGLE_AHEAD_SIZE_MAX = 2 << 20
+# The limit for a read of a single batch.  With its table, such a read stays within 2.5 MiB.
+SINGLE_AHEAD_SIZE_MAX = 5 << 18
+# While a lookup waits for its table, it downloads the bytes around the expected place of its batch:
+# one mean batch and this margin on either side, if these are no more than the limit.
+EXPECTED_MARGIN_SIZE = 32 << 10
+EXPECTED_SIZE_MAX = 512 << 10
 # Every read needs the batch table again, so tables have a cache of their own.
+# Its ranges are not pinned: nothing would limit them, and they are cheap to download again.
 TABLE_CACHE_SIZE = 16 << 20
 # Tables are downloaded in ranges of this size.  The check of a table leaves the first in the cache.
 TABLE_RANGE_SIZE = 128 << 10
@@ -199,6 +204,8 @@ class RemoteReads:
             if is_stream:
                 _remember(self._awaited, (source.key, offset), downloading.done)
                 downloading.done.add_done_callback(partial(self._forget, (source.key, offset)))
+            elif not ahead_size and self._cached_row(source, offset) is None:
+                self._download_expected(source, offset)
             raise
 
     def _forget(self, wanted: tuple[str, int], done: asyncio.Future[Any]) -> None:
@@ -229,12 +236,17 @@ class RemoteReads:
     def has_begun(self, partition: Partition, offset: int) -> bool:
         """Tell whether any of the batch of an archived offset is cached or downloading."""
         source = _source_of(partition, _segment_at(partition, offset), None)
-        try:
-            row = self._segment(source).batch_of(offset)
-        except (_NotCached, CorruptBatch):
+        row = self._cached_row(source, offset)
+        if row is None:
             return False
         start = source.store_part.position + row.position
         return bool(self._batches.within(source.key, start, start + row.size))
+
+    def _cached_row(self, source: _Source, offset: int) -> BatchRow | None:
+        try:
+            return self._segment(source._replace(lane=None)).batch_of(offset)
+        except (_NotCached, CorruptBatch):
+            return None
 
     def _use(self, source: _Source, use: Callable[[Segment], Result]) -> Result:
         key = source.key
@@ -304,6 +316,21 @@ class RemoteReads:
                     self._download(source, cache, position, min(position + RANGE_SIZE, gap.stop))
         return _last_download(cache.within(key, start, first_end))
 
+    def _download_expected(self, source: _Source, offset: int) -> None:
+        """Download the bytes that hold an offset's batch if all records have about one size."""
+        listing = source.archived.listing
+        part = source.store_part
+        radius = part.size // listing.batch_count + EXPECTED_MARGIN_SIZE
+        if 2 * radius > EXPECTED_SIZE_MAX or not _lane_of(source).has_room:
+            return
+        offsets = range(listing.base_offset, listing.next_offset)
+        middle = part.size * (offset - offsets.start) // len(offsets)
+        start = part.position + max(0, middle - radius)
+        end = part.position + min(part.size, middle + radius)
+        for gap in self._batches.gaps(source.key, start, end):
+            # Nobody may want these bytes, so they must not keep their room.
+            self._download(source, self._batches, gap.start, gap.stop, is_pinned=False)
+
     def _ahead_size(
         self, partition: Partition, offset: int, size_max: int, *, is_stream: bool
     ) -> int:
@@ -365,6 +392,7 @@ class RemoteReads:
         try:
             data = check.result()
         except ObjectStoreFailed as error:
+            self._batches.drop(key)
             self._failed(key, error)
             return
         self.downloaded_size += size
@@ -372,7 +400,7 @@ class RemoteReads:
         if not self._tables.within(key, 0, len(data)):
             cached = CachedRange(key, 0, len(data), check)
             self._tables.reserve(cached)
-            self._fill(self._tables, cached, data)
+            self._fill(self._tables, cached, data, is_pinned=False)
 
     def _table_bytes(self, source: _Source, part: Part, start: int, end: int) -> bytes:
         cache = self._tables
@@ -390,7 +418,7 @@ class RemoteReads:
             range_end = min(end + -end % size, part.size)
             for gap in cache.gaps(key, range_start, range_end):
                 if key in self._checked:
-                    self._download(source, cache, gap.start, gap.stop)
+                    self._download(source, cache, gap.start, gap.stop, is_pinned=False)
                 else:
                     self._download_pages(source, gap.start, gap.stop)
         raise self._waiting_for(source, _last_download(cache.within(key, start, end)))
@@ -413,7 +441,7 @@ class RemoteReads:
             pages, checksums = download.result()
             self.downloaded_size += len(pages) + len(checksums)
             if checksums == checksums_of(source.archived.listing, pages):
-                self._fill(self._tables, cached, pages)
+                self._fill(self._tables, cached, pages, is_pinned=False)
                 return
         # The checksums may be missing or damaged, so only the whole table can decide.
         self._tables.remove(cached)
@@ -428,16 +456,23 @@ class RemoteReads:
             raise ObjectStoreFailed(**error.fields())
         return _lane_of(source).has_room
 
-    def _download(self, source: _Source, cache: RangeCache, start: int, end: int) -> None:
+    def _download(
+        self, source: _Source, cache: RangeCache, start: int, end: int, *, is_pinned: bool = True
+    ) -> None:
+        """Begin a download.  Unless `is_pinned`, its bytes may be evicted before they are read."""
         assert self._store is not None
         download = self.workers.submit(self._store.get, source.key, start, end - start)
         cached = CachedRange(source.key, start, end, download)
         cache.reserve(cached)
-        download.add_done_callback(partial(self._arrived, cache, cached))
+        download.add_done_callback(partial(self._arrived, cache, cached, is_pinned))
         _lane_of(source).add(download, cached.size, self._clock.monotonic())
 
     def _arrived(
-        self, cache: RangeCache, cached: CachedRange, download: asyncio.Future[bytes]
+        self,
+        cache: RangeCache,
+        cached: CachedRange,
+        is_pinned: bool,
+        download: asyncio.Future[bytes],
     ) -> None:
         try:
             data = download.result()
@@ -446,12 +481,13 @@ class RemoteReads:
             self._failed(cached.key, error)
         else:
             self.downloaded_size += len(data)
-            self._fill(cache, cached, data)
+            self._fill(cache, cached, data, is_pinned=is_pinned)
 
-    def _fill(self, cache: RangeCache, cached: CachedRange, data: bytes) -> None:
+    def _fill(
+        self, cache: RangeCache, cached: CachedRange, data: bytes, *, is_pinned: bool
+    ) -> None:
         cache.fill(cached, data, self._clock.monotonic())
-        if cache is self._tables:
-            # Nothing limits the unread bytes of tables, and they are cheap to download again.
+        if not is_pinned:
             cache.release(cached)
 
     def _waiting_for(

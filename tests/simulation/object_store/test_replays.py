@@ -64,6 +64,14 @@ def test_single_reads_download_only_their_batches():
     with_history(shape, story)
 
 
+def test_first_read_of_a_segment_takes_one_round_trip():
+    async def story(history):
+        cost = await history.measure(History.reads_by_offset, SLOW)
+        assert cost.time_s < 1.2 * SAMPLE_COUNT * SLOW.latency_s
+
+    with_history(Shape(40, 10, 2), story)
+
+
 def test_due_jobs_of_one_partition_are_downloaded_together(small_cache, monkeypatch):
     # No job stays in the queue's own memory until it is due.
     monkeypatch.setattr("distlog.cluster.queues.record_cache.PICKS_SIZE_MAX", 1 << 20)
