@@ -20,8 +20,8 @@ from tests.simulation.object_store.replays import FAST, SLOW, History, Pace, Sha
 
 STORES = {"fast": FAST, "slow": SLOW}
 READERS = (
-    *("queue", "slow_queue", "group", "slow_group", "kafka", "slow_kafka", "table"),
-    *("searches_by_time", "reads_by_offset", "due_jobs"),
+    *("queue", "slow_queue", "ordered_queue", "group", "slow_group", "kafka", "slow_kafka"),
+    *("table", "searches_by_time", "reads_by_offset", "due_jobs"),
 )
 
 
