@@ -37,7 +37,7 @@ NEVER_S = 600.0
 
 
 def table(heading: str, page: Path = PAGE) -> list[list[str]]:
-    """Return the cells of the table whose first column has this heading, in one row for each exit."""
+    """Return a row for each exit of the table whose first column has this heading."""
     text = page.read_text().partition(f"\n| {heading} |")[2].partition("\n\n")[0]
     rows = [line.strip("| ").split(" | ") for line in text.splitlines()[2:]]
     assert rows, f"{page} has no table {heading!r}"
