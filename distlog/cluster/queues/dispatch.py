@@ -497,7 +497,7 @@ class Dispatcher:
     def _next_source(self, take: Take, end: int, room: Room) -> Source | None:
         """Return the next range to look at; None if there is none, or the member begins to drain.
 
-        The order is: suspects, folded rows, scheduled rows, parked ranges, fresh records.
+        The order is: suspects, folded rows, parked ranges, scheduled rows, fresh records.
         During the turn of new jobs (turns.py), retries with a delay come last.
         """
         if self.suspects and (offset := self.suspect_for(take)) is not None:
@@ -511,6 +511,10 @@ class Dispatcher:
         if room.may_unfold and _is_due(folds, take.now_ms):
             _, first, stop = folds[0]
             return Source(first, stop, partial(_pass_first, folds), may_unfold=True)
+        # Parked ranges were due before the scheduled rows, which may never run out.
+        if self._parked and self._parked_until_ms <= take.now_ms:
+            first, stop = self._parked[0]
+            return Source(first, stop, self._pass_parked)
         heap = self._ranges
         delays = self._delays.upcoming()
         if delays and room.may_begin_jobs and (not heap or delays[0] < heap[0]):
@@ -521,9 +525,6 @@ class Dispatcher:
         if _is_due(heap, take.now_ms):
             _, first, stop = heap[0]
             return Source(first, stop, partial(_pass_first, heap), is_retry=heap is retries)
-        if self._parked and self._parked_until_ms <= take.now_ms:
-            first, stop = self._parked[0]
-            return Source(first, stop, self._pass_parked)
         may_scan = room.may_begin_jobs and room.may_look_ahead
         if self.scanned < end and may_scan and self._fresh_paused_ms <= take.now_ms:
             return Source(self.scanned, end, self._pass_fresh, is_fresh=True)

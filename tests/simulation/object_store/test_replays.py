@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 from datetime import UTC, datetime
+from itertools import accumulate
 
 import pyarrow
 import pytest
 
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.cluster.replica.cluster_level import ANSWER_TIME_S
 from distlog.errors import GroupNotEmpty, ObjectStoreFailed
 from distlog.node.embedded.channel import InProcessChannel
+from distlog.records.delays import due_ms_of
 from distlog.server.grpc import reset_targets
 from tests.compat.kafka_parity.scenarios import listing
 from tests.simulation.object_store.replays import (
     FAST,
+    PAUSE_S,
     SAMPLE_COUNT,
     SLOW,
     TOPIC,
@@ -105,6 +110,30 @@ def test_jobs_that_are_due_in_random_order_are_downloaded_once(shape, monkeypatc
         assert records.disk_cache._file is None
 
     with_history(shape, story)
+
+
+def test_job_that_waited_for_its_download_is_not_overtaken_for_long(monkeypatch):
+    monkeypatch.setattr("tests.simulation.object_store.replays.DELAY_MS", 60_000)
+    monkeypatch.setattr("tests.simulation.object_store.replays.DUE_SPAN_MS", 10_000)
+
+    async def story(history):
+        await history._find_delays()
+        queues = history.log.queues
+        member = await history._join()
+        await asyncio.sleep(PAUSE_S + 1)
+        queues.records.clear()
+        history.use_store(SLOW)
+        times_ms = []
+        # The worker is slower than the jobs become due.
+        while len(times_ms) < history.shape.end_offset:
+            for job in await queues.take(member, count_max=1, size_max=1, wait_s=5):
+                times_ms.append(due_ms_of(job.record.headers))
+                queues.settle(member, [Outcome(job.partition_id, job.record.offset, Action.ACCEPT)])
+            await asyncio.sleep(0.1)
+        overtaken_ms = map(operator.sub, accumulate(times_ms, max), times_ms)
+        assert max(overtaken_ms) < 2000
+
+    with_history(Shape(1, 100, 2, 20_000), story)
 
 
 def test_worker_of_one_partition_need_not_wait_for_absent_workers():
