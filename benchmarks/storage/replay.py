@@ -6,6 +6,7 @@ One simulated node has `--size` MB in its store, in batches of 200 kB.  A reques
 takes 1 ms, and one to the slow store 50 ms, with 80 MB/s for a connection.  The time is virtual and
 leaves out the CPU, so other load on the machine does not matter.  A slow reader takes 2 MB/s.  The
 delayed jobs become due in random order within 20 s.  There are 50 reads by offset, and 50 searches.
+All records have one key, so an ordered queue runs one job of a partition at a time.
 A reader that has downloaded ten times the topic is stopped, and its time is `inf`.
 """
 
