@@ -24,8 +24,8 @@ from functools import cache
 from itertools import count, repeat
 from typing import Any, NamedTuple, Protocol
 
-from distlog.client.callback_thread import Callback, CallbackThread, loop_callbacks
-from distlog.client.producing.losses import Receipts
+from distlog.client.process.callback_thread import Callback, CallbackThread, loop_callbacks
+from distlog.client.results.losses import Receipts
 from distlog.client.values import offset_in
 from distlog.errors import DistlogError
 

@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import ref
 
-from distlog.client.callback_thread import call_aside, call_back
-from distlog.client.producing.callers import current_caller
+from distlog.client.process.callback_thread import call_aside, call_back
 from distlog.client.producing.pages import CANCELLED, RUNNING, Failure, Page, State, offset_of
+from distlog.client.results.callers import current_caller
 
 Result = TypeVar("Result")
 

@@ -20,7 +20,7 @@ from types import SimpleNamespace
 import pytest
 
 from distlog import SyncClient, partition_of
-from distlog.client import callback_thread, loop_thread
+from distlog.client.process import callback_thread, loop_thread
 from distlog.client.producing.window import ALONE_SIZE_MIN, Window
 from distlog.errors import DistlogError, OutcomeUnknown
 from distlog.node.embedded.channel import InProcessChannel
@@ -30,9 +30,10 @@ from distlog.server.grpc.services import Services
 from tests.support.interleaving import Interleaving
 from tests.support.one_node import OneNode
 
-CLIENT = Path(loop_thread.__file__).parent
+CLIENT = Path(loop_thread.__file__).parents[1]
 CLIENT_FILES = tuple(
-    str(CLIENT / name) for name in ("producing", "sync/sync_producer.py", "callback_thread.py")
+    str(CLIENT / name)
+    for name in ("producing", "results", "sync/sync_producer.py", "process/callback_thread.py")
 )
 TRACED_FILES = (*CLIENT_FILES, concurrent.futures._base.__file__)
 SAMPLE_COUNT = 40

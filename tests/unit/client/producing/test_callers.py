@@ -3,7 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from distlog.client.producing.callers import CallerCache
+from distlog.client.results.callers import CallerCache
 
 
 def test_each_call_of_a_pool_is_another_caller():

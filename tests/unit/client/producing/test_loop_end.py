@@ -12,8 +12,8 @@ from distlog import Client, SyncClient
 @pytest.mark.parametrize("has_block", [False, True])
 def test_background_task_writes_its_records(distlog, has_block, cancels_first, monkeypatch):
     # A busy machine may pause between the two cancellations.
-    for module in "backlog", "producer":
-        monkeypatch.setattr(f"distlog.client.producing.{module}.SAME_STOP_S", 60)
+    for module in "results.backlog", "producing.producer":
+        monkeypatch.setattr(f"distlog.client.{module}.SAME_STOP_S", 60)
 
     async def work(taken):
         async with Client(distlog.address) as client:
