@@ -4,15 +4,12 @@
                               v
                           Producer --> Pipeline --> a Window and a Sender for each shard
                               |            |             '--> Pages --> the futures
-                              +------------+--> Backlog --> the client's groups and queues
+                              +------------+--> Backlog (`results/`)
 
     producer, intake      take records from the program; `partitioning` chooses their partitions
     window, sender        cut blocks, number them, and send them again after a broken stream
     pipeline, opening     get the producer's identity, and decide what a failure means
-    backlog, losses       tell consumers which records are unacknowledged, or have failed
     pages                 hold each record's outcome, for `futures` and `sync_future`
-    callers               finds out which thread or task produces a record, or receives its failure
-    authors, inputs       know which loop that thread or task works for, and on what
     single_records, sharded_records, repeats   `Client.produce`
     atomic_writes         transactions; like `Client.produce`, they borrow `identities`
 
@@ -42,5 +39,5 @@ Invariants:
 - After a failure, a producer writes no later record, unless the program has chosen
   `stop_on_failure=False`, or the record was refused for its size or its partition.
 
-Deliberately absent: a buffer on disk, and any link from a record to the input that caused it.
+Deliberately absent: a buffer on disk.
 """
