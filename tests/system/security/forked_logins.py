@@ -10,7 +10,7 @@ import distlog.celery  # noqa: F401
 from distlog import SyncClient
 from distlog.client.tls import tls_credentials
 from distlog.errors import NotAuthenticated, Unreachable
-from tests.unit.client.forked import in_child, values_in
+from tests.unit.client.process.forked import in_child, values_in
 
 ADDRESS = os.environ["DISTLOG_SERVER"]
 PASSWORD = "a long password"

@@ -20,7 +20,7 @@ from distlog.errors import GroupNotEmpty
 from distlog.testing import Cluster
 from tests.support.commands import Finished, finish, parsed, start
 from tests.support.running import run
-from tests.unit.client.consuming.exits import table
+from tests.unit.client.groups.exits import table
 
 
 @pytest.fixture

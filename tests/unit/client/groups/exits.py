@@ -3,7 +3,7 @@
 A worker copies records from one topic to another, and exits while it works on the record "b".
 For exits that end the process:
 
-    python -m tests.unit.client.consuming.exits KIND ADDRESS_OR_DIRECTORY TOPIC EXIT
+    python -m tests.unit.client.groups.exits KIND ADDRESS_OR_DIRECTORY TOPIC EXIT
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from distlog import Client, SyncClient
 from distlog.errors import InvalidRequest
 from distlog.testing import Cluster
 from tests.support.running import TEST_TIMEOUT_S, run
-from tests.unit.client.consuming import exits
+from tests.unit.client.groups import exits
 
 RAISED = {
     "an exception": LookupError,

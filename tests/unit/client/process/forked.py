@@ -1,6 +1,6 @@
 """The programs that test_forks.py runs, each as the first user of gRPC in its process.
 
-python -m tests.unit.client.forked PROGRAM TOPIC
+python -m tests.unit.client.process.forked PROGRAM TOPIC
 """
 
 import asyncio

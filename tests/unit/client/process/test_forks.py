@@ -33,7 +33,7 @@ def shards():
 def test_fork(program, shards, tmp_path):
     variables = {"DISTLOG_SERVER": shards.address, "LOG_DIRECTORY": str(tmp_path)}
     done = subprocess.run(
-        [sys.executable, "-m", "tests.unit.client.forked", program, program],
+        [sys.executable, "-m", "tests.unit.client.process.forked", program, program],
         env={**os.environ, **variables, "GRPC_ENABLE_FORK_SUPPORT": "0"},
         capture_output=True,
         text=True,

@@ -4,7 +4,7 @@ They accept the job "a", and exit while they work on "b".
 
 For exits that end the process:
 
-    python -m tests.unit.client.consuming.queue_exits KIND STYLE ADDRESS TOPIC EXIT
+    python -m tests.unit.client.queues.queue_exits KIND STYLE ADDRESS TOPIC EXIT
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 
 from distlog import Job
 from tests.support.paths import ROOT
-from tests.unit.client.consuming.exits import BREAK, CLOSED, INTERRUPT, KILLED, RETURN, opened
+from tests.unit.client.groups.exits import BREAK, CLOSED, INTERRUPT, KILLED, RETURN, opened
 
 PAGE = ROOT / "docs/reference/queues.md"
 STOP = "`jobs.stop()`"

@@ -15,9 +15,10 @@ import pytest
 from distlog.errors import InvalidRequest
 from distlog.testing import Cluster
 from tests.support.running import TEST_TIMEOUT_S
-from tests.unit.client.consuming import exits, queue_exits
-from tests.unit.client.consuming.exits import BREAK, CLOSED, INTERRUPT, KILLED, RETURN
-from tests.unit.client.consuming.queue_exits import (
+from tests.unit.client.groups import exits
+from tests.unit.client.groups.exits import BREAK, CLOSED, INTERRUPT, KILLED, RETURN
+from tests.unit.client.queues import queue_exits
+from tests.unit.client.queues.queue_exits import (
     EXCEPTION,
     EXIT_IN_JOB,
     EXIT_IN_LOOP,
