@@ -35,6 +35,7 @@ CLIENT_FILES = tuple(
     str(CLIENT / name)
     for name in ("producing", "results", "sync/sync_producer.py", "process/callback_thread.py")
 )
+assert all(Path(name).exists() for name in CLIENT_FILES), "a traced file has moved"
 TRACED_FILES = (*CLIENT_FILES, concurrent.futures._base.__file__)
 SAMPLE_COUNT = 40
 NAME = contextvars.ContextVar("name")
