@@ -4,7 +4,7 @@
                               v
                           Producer --> Pipeline --> a Window and a Sender for each shard
                               |            |             '--> Pages --> the futures
-                              +------------+--> Backlog (`results/`)
+                              +------------+--> UnacknowledgedRecords (`results/`)
 
     producer, intake      take records from the program; `partitioning` chooses their partitions
     window, sender        cut blocks, number them, and send them again after a broken stream

@@ -1,16 +1,16 @@
-"""The places in which one `run` of a queue worker calls handlers, and what happens if they hang.
+"""The slots in which one `run` of a queue worker calls handlers, and what happens if they hang.
 
-A place runs one handler at a time, and `concurrency` is the number of places.  A job has at most
-one place.  If the job is delivered again while its handler runs, the new delivery is parked.
+A slot runs one handler at a time, and `concurrency` is the number of slots.  A job has at most
+one slot.  If the job is delivered again while its handler runs, the new delivery is parked.
 While one `async` handler blocks the event loop, the time limits of the other jobs stand still.
 
 An `async` handler that fails may leave *orphans*: calls of `asyncio.to_thread` that still run.
-Orphans take no place, but a new delivery of their job is parked until they end.
+Orphans take no slot, but a new delivery of their job is parked until they end.
 
 In an ordered queue, a late handler and orphans keep their key for the time of a lock.  They do not
 hang meanwhile, unless the signal can end them.
 
-If the handlers in all places hang, or hanging orphans fill their pool of threads, the worker ends,
+If the handlers in all slots hang, or hanging orphans fill their pool of threads, the worker ends,
 by the mildest means that works:
 
 1. It leaves the queue, and `run` raises WorkerStuck.
@@ -83,31 +83,31 @@ class AsyncHandlers(NamedTuple):
     """Where the handlers of an async worker run."""
 
     loop: asyncio.AbstractEventLoop
-    # Cancels the tasks of all places.  Must be called in `loop`.
+    # Cancels the tasks of all slots.  Must be called in `loop`.
     cancel: Callable[[], object]
 
 
-class Places:
+class HandlerSlots:
     """The running handlers of one `run`, and a thread that watches them.
 
     Use it as a context manager around the `run`.  On exit it raises WorkerStuck if handlers hang.
     """
 
     def __init__(
-        self, session: QueueSession, place_count: int, handlers: AsyncHandlers | None = None
+        self, session: QueueSession, slot_count: int, handlers: AsyncHandlers | None = None
     ) -> None:
-        """Prepare the places, in the thread that calls `run`.  A sync worker has no `handlers`."""
+        """Prepare the slots, in the thread that calls `run`.  A sync worker has no `handlers`."""
         self._session = session
         self._async = handlers
         self._thread_id = threading.get_ident()
         # Each job gets a copy, so that it does not see the context variables of earlier jobs.
         self.context = contextvars.copy_context()
-        # With several places, nothing shows which job a helper works for.
-        self._run = InputLoop(1 if place_count == 1 else math.inf, is_run=True)
-        self._has_one_place = place_count == 1
+        # With several slots, nothing shows which job a helper works for.
+        self._run = InputLoop(1 if slot_count == 1 else math.inf, is_run=True)
+        self._has_one_slot = slot_count == 1
         # Guards the next five fields.
         self._lock = threading.Lock()
-        self._place_count = place_count
+        self._slot_count = slot_count
         # By job id: the delivery whose handler runs.
         self._running: dict[tuple[int, int], Job] = {}
         # By the delivery whose handler has left them.
@@ -119,7 +119,7 @@ class Places:
         # How long the event loop has not answered the watching thread.
         self._loop_blocked_s = 0.0
         # Whether the handlers run in the thread that has called `run`.
-        self._blocks_caller = handlers is not None or place_count == 1
+        self._blocks_caller = handlers is not None or slot_count == 1
         # Whether the handlers run in the main thread.
         self._blocks_main = False
         # Whether the handler for INTERRUPT_SIGNAL is installed.
@@ -129,7 +129,7 @@ class Places:
         self._checks_s = deque([time.monotonic()], maxlen=2)
         self._spinning_job: Job | None = None
         self._ended = threading.Event()
-        # Whether the handlers in all remaining places hang.
+        # Whether the handlers in all remaining slots hang.
         self.are_stuck = False
         # The error for `run` to raise; None if `run` can return as usual.
         self._error: WorkerStuck | None = None
@@ -173,18 +173,18 @@ class Places:
         if self._error is not None and not isinstance(error, WorkerStuck):
             raise copy_of(self._error) from error
 
-    # --- The places ---
+    # --- The slots ---
 
-    def open_place(self) -> InputLoop:
-        """Return the loop of a new place, which a thread with that place must join."""
-        return self._run if self._has_one_place else InputLoop(run=self._run)
+    def open_slot(self) -> InputLoop:
+        """Return the loop of a new slot, which a thread with that slot must join."""
+        return self._run if self._has_one_slot else InputLoop(run=self._run)
 
     def begin(self, job: Job, loop: InputLoop, task: asyncio.Task[Any] | None = None) -> bool:
-        """Give a job a place and return True, or park it and return False.
+        """Give a job a slot and return True, or park it and return False.
 
         After True, the caller must run the handler and then call `end`.
         """
-        job.loops = (loop,) if self._has_one_place else (loop, self._run)
+        job.loops = (loop,) if self._has_one_slot else (loop, self._run)
         # The previous job may have failed.
         loop.end_input(job.serial)
         loop.skip_reason = None
@@ -200,7 +200,7 @@ class Places:
             return False
 
     def end(self, job: Job, task: asyncio.Task[Any] | None = None) -> None:
-        """Free the place of a job that has its outcome, and settle a parked delivery of it."""
+        """Free the slot of a job that has its outcome, and settle a parked delivery of it."""
         is_accepted = job.confirmation is not None and job.confirmation.outcome.action == ACCEPT
         orphans = [] if task is None or is_accepted else calls_of(job)
         if orphans:
@@ -225,9 +225,9 @@ class Places:
         else:
             self._session.give_back(parked)
 
-    def close_place(self) -> None:
+    def close_slot(self) -> None:
         with self._lock:
-            self._place_count -= 1
+            self._slot_count -= 1
 
     def _has_other_handlers(self) -> bool:
         """Tell whether handlers run, other than one that has closed the worker itself."""
@@ -268,7 +268,7 @@ class Places:
                 can_interrupt = self._has_signal and (self._async is None or is_blocked)
                 if not can_interrupt:
                     hanging = [each for each in hanging if not self._session.keeps_key(each)]
-                if hanging and (len(hanging) >= self._place_count or blocked_s > limit_s):
+                if hanging and (len(hanging) >= self._slot_count or blocked_s > limit_s):
                     self._give_up(hanging)
                     break
                 hanging = [each for each in self._orphans if ages_s[each] > limit_s]

@@ -1,6 +1,6 @@
 """The inputs that a loop has in work, as far as its producers must know them.
 
-A *loop* is the program's loop over a group, or one place of a queue's `run`.  Only the loop's own
+A *loop* is the program's loop over a group, or one slot of a queue's `run`.  Only the loop's own
 thread changes it.  A loss keeps the `Input` that was in work when its records failed.
 """
 
@@ -42,7 +42,7 @@ class InputLoop:
 
         Args:
             record_count: The default of each input; infinite if the inputs overlap.
-            run: The whole `run`, if this loop is one of its several places.
+            run: The whole `run`, if this loop is one of its several slots.
             is_run: Whether this loop is a whole `run`.
         """
         self.is_run = is_run
@@ -55,7 +55,7 @@ class InputLoop:
 
     @property
     def whole(self) -> InputLoop:
-        """The loop that the helpers of this one work for: a helper may serve any place."""
+        """The loop that the helpers of this one work for: a helper may serve any slot."""
         return self._run or self
 
     @property

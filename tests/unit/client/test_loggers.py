@@ -14,7 +14,7 @@ LOGGERS = {
     "group_session": ["groups.commits", "groups.fetcher", "groups.results", "groups.session"],
     "partition_reader": ["consuming.partition_reader"],
     "producer": ["closer", "process.child_exit", "producing.pipeline", "producing.producer"],
-    "queues": ["queues.places", "queues.session"],
+    "queues": ["queues.slots", "queues.session"],
     "routing": ["transport.login", "transport.routing"],
     "single_records": ["producing.single_records"],
     "table": ["tables.follower", "tables.waits"],

@@ -8,7 +8,7 @@ import pytest
 from distlog import TopicPartition
 from distlog.client.groups.progress import HeldPartition, MemberProgress
 from distlog.client.groups.results import GroupResults
-from distlog.client.results.backlog import Backlog
+from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.errors import OutcomeUnknown, TopicNotFound
 
 REFUSAL = TopicNotFound("results")
@@ -47,7 +47,7 @@ class Member:
     """Plays the program and the session of a member with one partition."""
 
     def __init__(self, *, auto_commit=True):
-        backlog = Backlog()
+        backlog = UnacknowledgedRecords()
         self.producer = FakeProducer(backlog)
         self.held = HeldPartition(TopicPartition("t", 0), reader=None, position=0, committed=0)
         progress = MemberProgress()

@@ -100,8 +100,8 @@ def test_shard_without_topic_is_asked_only_until_empty():
 def test_shards_with_jobs_take_turns():
     worker = Worker(demand=5, shards=[1, 2])
     assert (worker.wanted(1), worker.wanted(2)) == (1, 1)
-    worker.flow.turns.enter(1)
-    worker.flow.turns.enter(2)
+    worker.flow.rotation.enter(1)
+    worker.flow.rotation.enter(2)
     assert (worker.wanted(1), worker.wanted(2)) == (5, 0)
     worker.receive(1, jobs_of(1, 1))
     assert (worker.wanted(1), worker.wanted(2)) == (0, 5)
@@ -109,8 +109,8 @@ def test_shards_with_jobs_take_turns():
 
 def test_silent_shard_loses_its_turn():
     worker = Worker(demand=5, shards=[1, 2])
-    worker.flow.turns.enter(1)
-    worker.flow.turns.enter(2)
+    worker.flow.rotation.enter(1)
+    worker.flow.rotation.enter(2)
     assert worker.wanted(1) == 5
     worker.clock.ticked_s += 2 * TURN_S
     assert (worker.wanted(1), worker.wanted(2)) == (1, 5)

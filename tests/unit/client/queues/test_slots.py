@@ -18,11 +18,10 @@ import pytest
 import distlog as package
 from distlog import Client, SyncClient
 from distlog.api.log.v1 import log_pb2
-from distlog.client.queues import job_threads
-from distlog.client.queues import places as queue_places
+from distlog.client.queues import slots, job_threads
 from distlog.client.queues.job import Job, WorkerSettings
 from distlog.client.queues.session import QueueSession
-from distlog.client.results.backlog import Backlog
+from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.errors import WorkerStuck
 from tests.support.running import TEST_TIMEOUT_S, run
 
@@ -41,8 +40,8 @@ def log(distlog):
 
 @pytest.fixture
 def short_timeouts(monkeypatch):
-    monkeypatch.setattr(queue_places, "CHECK_INTERVAL_S", 0.05)
-    monkeypatch.setattr(queue_places, "HANG_S", 0.3)
+    monkeypatch.setattr(slots, "CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(slots, "HANG_S", 0.3)
 
 
 @pytest.fixture
@@ -113,11 +112,11 @@ async def test_job_that_hangs_in_to_thread_takes_one_thread(log, distlog):
 
 
 async def test_retry_runs_when_its_orphan_has_ended(log, distlog, monkeypatch):
-    def begin(places, job, loop, task):
-        has_place = real_begin(places, job, loop, task)
-        if not has_place:
+    def begin(slots, job, loop, task):
+        has_slot = real_begin(slots, job, loop, task)
+        if not has_slot:
             gate.opened.set()
-        return has_place
+        return has_slot
 
     async def handle(job):
         attempts.append((job.attempt, gate.opened.is_set()))
@@ -125,8 +124,8 @@ async def test_retry_runs_when_its_orphan_has_ended(log, distlog, monkeypatch):
             await asyncio.wait_for(gate.start(), 0)
 
     attempts = []
-    real_begin = queue_places.Places.begin
-    monkeypatch.setattr(queue_places.Places, "begin", begin)
+    real_begin = slots.HandlerSlots.begin
+    monkeypatch.setattr(slots.HandlerSlots, "begin", begin)
     async with gated_worker(distlog, 2, retry_delay_s=0, until_empty=True) as (gate, jobs):
         await jobs.run(handle)
     assert attempts == [(1, False), (2, True)]
@@ -346,7 +345,7 @@ def test_sudden_crash_ends_only_its_own_job(distlog, tmp_path, where):
 def test_process_exits_if_its_main_thread_cannot_be_interrupted(distlog):
     with SyncClient(distlog.address) as log:
         log.produce(distlog.topic, b"bad")
-    short_timeouts = "import distlog.client.queues.places as h; h.HANG_S = h.EXIT_S = 0.5\n"
+    short_timeouts = "import distlog.client.queues.slots as h; h.HANG_S = h.EXIT_S = 0.5\n"
     hanging = "signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()); time.sleep(99)"
     program = short_timeouts + CRASHING.format(crash=hanging, options="time_limit_s=0.1")
     command = [sys.executable, "-c", program, distlog.address, distlog.topic]
@@ -356,7 +355,7 @@ def test_process_exits_if_its_main_thread_cannot_be_interrupted(distlog):
 
 ORPHANING = """
 import asyncio, concurrent.futures, sys, threading, distlog
-from distlog.client.queues import places as queue_places
+from distlog.client.queues import slots
 
 async def main(address, topic):
     asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(1))
@@ -364,7 +363,7 @@ async def main(address, topic):
         jobs = log.queue(topic, group=topic, time_limit_s=0.1)
         await jobs.run(lambda job: asyncio.to_thread(threading.Event().wait))
 
-queue_places.HANG_S = queue_places.EXIT_S = 0.5
+slots.HANG_S = slots.EXIT_S = 0.5
 asyncio.run(main(*sys.argv[1:]))
 """
 
@@ -412,7 +411,7 @@ def test_failed_session_hands_out_no_job_before_its_loop_runs():
     settings = WorkerSettings.of(
         "jobs", "mail", {}, timeout_s=1.0, outage_timeout_s=1.0, is_embedded=False
     )
-    session = QueueSession(None, settings, "worker", lambda: None, Backlog())
+    session = QueueSession(None, settings, "worker", lambda: None, UnacknowledgedRecords())
     session._flow.ready.append(Job(session, "jobs", 0, 1, log_pb2.Job(offset=0)))
     session.fail(WorkerStuck("mail", "a job"))
     assert session.take() is None

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from distlog import Client, SyncClient
-from distlog.client.queues import places as queue_places
+from distlog.client.queues import slots
 from distlog.client.queues import session as queue_session
 from distlog.errors import JobLockLost, WorkerStuck
 from tests.support.process_cluster import until
@@ -45,8 +45,8 @@ def call():
 
 @pytest.fixture
 def short_timeouts(monkeypatch):
-    monkeypatch.setattr(queue_places, "CHECK_INTERVAL_S", 0.05)
-    monkeypatch.setattr(queue_places, "HANG_S", 0.3)
+    monkeypatch.setattr(slots, "CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(slots, "HANG_S", 0.3)
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ def test_late_success_keeps_the_key_of_a_prefetched_attempt(distlog, worker, cal
 
     def handle(job):
         if not job.key:
-            # With a free place, the worker would park the second attempt.
+            # With a free slot, the worker would park the second attempt.
             job.accept()
             again.may_end.wait(TEST_TIMEOUT_S)
         elif job.attempt == 1:
