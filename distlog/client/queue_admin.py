@@ -321,10 +321,10 @@ class QueueAdmin:
                 await self._add_attempt_counts(group, part, deadline())
             request = log_pb2.ChangeJobsRequest(group=group, change=change, jobs=part)
             for job, answer in zip(part, await self._change(request, deadline()), strict=True):
-                place = job.topic, job.partition, job.offset
-                changed.append(ChangedJob(*place, answer.result, answer.warning))
+                job_id = job.topic, job.partition, job.offset
+                changed.append(ChangedJob(*job_id, answer.result, answer.warning))
                 if answer.warning:
-                    logger.warning("cancelled the job %s:%d:%d, but %s", *place, answer.warning)
+                    logger.warning("cancelled the job %s:%d:%d, but %s", *job_id, answer.warning)
         return changed
 
     async def _add_attempt_counts(

@@ -190,8 +190,8 @@ def normalized_address(text: str) -> str:
 
     Nodes of version 0.1 omit the brackets of IPv6 addresses.
     """
-    place = host_and_port(text)
-    return address_text(*place) if place else ""
+    address = host_and_port(text)
+    return address_text(*address) if address else ""
 
 
 def servers_of(response: log_pb2.GetServersResponse) -> list[Server]:

@@ -89,26 +89,26 @@ class SchemaCache:
         self._get_schema = get_schema
         self._schemas: dict[int | bytes, Schema] = {}
 
-    def known(self, name: int | bytes) -> Schema | None:
+    def cached(self, schema_key: int | bytes) -> Schema | None:
         """Return the schema with an id or a GUID if it is cached.  Any thread may call this."""
-        return self._schemas.get(name)
+        return self._schemas.get(schema_key)
 
-    async def get(self, name: int | bytes) -> Schema:
+    async def get(self, schema_key: int | bytes) -> Schema:
         """Return the schema with an id or a GUID.  Raises SchemaNotFound."""
-        schema = self._schemas.get(name)
+        schema = self._schemas.get(schema_key)
         if schema is not None:
             return schema
-        if isinstance(name, int):
-            version = await self._get_schema(schema_id=name)
+        if isinstance(schema_key, int):
+            version = await self._get_schema(schema_id=schema_key)
         else:
-            h = name.hex()
-            guid = f"{h[:8]}-{h[8:12]}-{h[12:16]}-{h[16:20]}-{h[20:]}"
+            digits = schema_key.hex()
+            guid = f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
             version = await self._get_schema(guid=guid)
         if len(self._schemas) >= CACHED_MAX:
             oldest = next(iter(self._schemas))
             del self._schemas[oldest]
         schema = parsed(version)
-        self._schemas[name] = schema
+        self._schemas[schema_key] = schema
         return schema
 
 
@@ -131,8 +131,8 @@ def parsed(version: SchemaVersion) -> Schema:
 def _protobuf_schema(source: SchemaSource) -> ProtobufSchema:
     """Return a schema whose messages can be pickled.
 
-    No module has their classes, so a pickled message carries its schema.  The cache gives a copy
-    the class of its original; otherwise the two would not be equal.
+    No module has their classes, so a pickled message carries its schema.  The cache makes an
+    unpickled message use the same class as the pickled one; otherwise the two would not be equal.
     """
 
     def reduce(message: Any) -> tuple[object, ...]:
@@ -204,7 +204,9 @@ async def given_schema(
     references: Iterable[SchemaReference],
     version_of: Callable[..., Awaitable[SchemaVersion]],
 ) -> log_pb2.Schema:
-    """Return a schema of any form for a request.  Raises TypeError and InvalidRequest.
+    """Convert a text, parsed JSON or a Protobuf class to a `Schema` message.
+
+    Raises TypeError and InvalidRequest.
 
     Args:
         version_of: `Client.register_schema` or `find_schema`, for the imports of a Protobuf class.

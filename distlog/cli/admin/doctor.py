@@ -197,7 +197,7 @@ async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:
         expected = [each.node_id for each in survey.members if each.client_address == address]
         is_in_shard = found.cluster_id in ("", survey.status.cluster_id)
         if not is_in_shard or found.node_id not in ("", *expected):
-            problems[address] = found.as_stranger()
+            problems[address] = found.mismatch_text()
 
     addresses = {each.client_address for each in survey.members}
     await asyncio.gather(*map(check, filter(normalized_address, addresses)))

@@ -179,10 +179,10 @@ def _parts(batch: Received) -> Iterable[Received]:
         return chain.from_iterable(map(_parts, batch.split()))
     if not batch.attributes & ATTRIBUTE_KAFKA:
         return [batch]
-    places = []
+    bounds = []
     with suppress(BatchRefused):
-        places = list(kafka_batches(batch))
-    if not places or places[-1][1] != batch.next_offset:
+        bounds = list(kafka_batches(batch))
+    if not bounds or bounds[-1][1] != batch.next_offset:
         # The batch is malformed.  Decoding it raises an error with the reason.
         batch.values()
     wanted = batch.wanted
@@ -194,7 +194,7 @@ def _parts(batch: Received) -> Iterable[Received]:
             frames=batch.frames[start - PREFIX_SIZE : stop],
             wanted=range(max(first, wanted.start), min(end, wanted.stop)),
         )
-        for first, end, start, stop in places
+        for first, end, start, stop in bounds
         if first < wanted.stop and end > wanted.start
     ]
 

@@ -44,7 +44,7 @@ from distlog.client.frames.typed_values import (
 )
 
 # How `write_frame` and Protobuf's mapping write the floats that JSON lacks.
-FLOAT_WORDS = ("NaN", "Infinity", "-Infinity")
+NON_FINITE_TEXTS = ("NaN", "Infinity", "-Infinity")
 FLOAT32 = struct.Struct("<f")
 # A decimal as `write_frame` writes it.  "007" and "1e3" would lose their spelling.
 PLAIN_DECIMAL = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?", re.ASCII)
@@ -251,7 +251,7 @@ def _whole(allowed: range, rules: Rules, value: Any) -> int:
 
 
 def _float(is_narrow: bool, rules: Rules, value: Any) -> float:
-    if type(value) is str and value in FLOAT_WORDS:
+    if type(value) is str and value in NON_FINITE_TEXTS:
         return float(value)
     value = _of_kind(_as_number(rules, value), Decimal, float, int, StatedDecimal)
     number = float(value)

@@ -1,7 +1,8 @@
 """Finds the columns of JSON values in a sample.
 
-A types header states the types of its own record.  For values without a stated type, a field gets
-the most common type.  A bad value then spoils only its own row.
+`write_frame` can give a record a *types header* (`TYPES_HEADER`), which states the types of its
+fields.  For values without a stated type, a field gets the most common type.  A bad value then
+spoils only its own row.
 """
 
 from __future__ import annotations
@@ -38,30 +39,31 @@ def inferred_fields(sample: pa.Table) -> Fields:
     A field that is always null has the type null.
     """
     headers = types_headers(sample["_headers"])
-    stated: Fields = {}
+    stated_types: Fields = {}
     # By header, the fields that it states a type for.
-    typed: dict[bytes | None, set[str]] = defaultdict(set)
+    stated_names: dict[bytes | None, set[str]] = defaultdict(set)
     for header in headers.drop_null().unique()[:HEADER_COUNT_MAX].to_pylist():
-        own = stated_fields(header)
-        stated = merged_fields(stated, own, common)
-        typed[header] = {name for name in own if name in stated and not types.is_null(own[name])}
+        header_fields = stated_fields(header)
+        stated_types = merged_fields(stated_types, header_fields, common)
+        typed_names = {name for name, kind in header_fields.items() if not types.is_null(kind)}
+        stated_names[header] = typed_names & stated_types.keys()
     texts = sample["_value"].to_pylist()
     has_long_fraction = may_have_long_fraction(b"\n".join(filter(None, texts)))
     decoder = msgspec.json.Decoder(float_hook=_fraction if has_long_fraction else None)
     objects = []
     for text, header in zip(texts, headers.to_pylist(), strict=True):
-        found = _loaded(decoder, text)
-        if type(found) is not dict:
+        document = _loaded(decoder, text)
+        if type(document) is not dict:
             continue
         if header:
             # Values with a stated type become None, so that they do not affect the inference.
-            found |= dict.fromkeys(typed[header] & found.keys())
-        objects.append(found)
+            document |= dict.fromkeys(stated_names[header] & document.keys())
+        objects.append(document)
     values = _by_name(objects)
     frequent = set(sorted(values, key=lambda name: -len(values[name]))[:FIELD_COUNT_MAX])
     return {
-        name: merged(stated.get(name, pa.null()), _inferred(each, 1), wider)
-        for name, each in values.items()
+        name: merged(stated_types.get(name, pa.null()), _inferred(samples, 1), wider)
+        for name, samples in values.items()
         if name in frequent and is_column_name(name)
     }
 

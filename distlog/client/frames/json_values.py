@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from distlog.client.frames.column_types import TYPES_HEADER, Fields, given_fields
-from distlog.client.frames.conversion import FLOAT_WORDS, REFUSALS, as_float32, shown
+from distlog.client.frames.conversion import NON_FINITE_TEXTS, REFUSALS, as_float32, shown
 from distlog.client.frames.typed_values import (
     HUGE,
     NEGATIVE_ZERO,
@@ -31,10 +31,10 @@ from distlog.errors import InvalidRequest
 # How many different types headers are cached.
 HEADER_COUNT_MAX = 128
 MINUS_ZERO = re.compile(r"-0(?![.\deE])")
-# Arrow's parser also accepts `Inf` and `-NaN`.  A row must not depend on the parser, so these words
-# are replaced outside of strings.
-STRING_OR_WORD = re.compile(r'"(?:[^"\\]|\\.)*+"?|Inf(?!inity)|-NaN', re.DOTALL)
-PYTHON_WORDS = {"Inf": "Infinity", "-NaN": "NaN"}
+# Arrow's parser also accepts `Inf` and `-NaN`.  A row must not depend on the parser, so these
+# literals are replaced outside of strings.
+STRING_OR_ARROW_LITERAL = re.compile(r'"(?:[^"\\]|\\.)*+"?|Inf(?!inity)|-NaN', re.DOTALL)
+PYTHON_LITERALS = {"Inf": "Infinity", "-NaN": "NaN"}
 
 # Takes a JSON value that is not None, and returns its typed value.
 Read = Callable[[Any], Any]
@@ -80,7 +80,9 @@ def _parsed(text: str) -> Any:
         except (ValueError, ArithmeticError):
             pass
     if "Inf" in text or "-NaN" in text:
-        text = STRING_OR_WORD.sub(lambda found: PYTHON_WORDS.get(found[0], found[0]), text)
+        text = STRING_OR_ARROW_LITERAL.sub(
+            lambda found: PYTHON_LITERALS.get(found[0], found[0]), text
+        )
     return THOROUGH_DECODER.decode(text)
 
 
@@ -88,11 +90,11 @@ def types_headers(headers: pa.ChunkedArray) -> pa.Array:
     """Return the last types header of each record, or null if the record has none."""
     lists = headers.combine_chunks()
     names, values = lists.flatten().flatten()
-    places = pc.indices_nonzero(pc.equal(names, TYPES_HEADER)).to_numpy().astype(np.int64)
-    if not len(places):
+    indexes = pc.indices_nonzero(pc.equal(names, TYPES_HEADER)).to_numpy().astype(np.int64)
+    if not len(indexes):
         return pa.nulls(len(lists), pa.binary())
     last = np.full(len(lists), -1)
-    np.maximum.at(last, pc.list_parent_indices(lists).to_numpy()[places], places)
+    np.maximum.at(last, pc.list_parent_indices(lists).to_numpy()[indexes], indexes)
     return values.take(pa.array(last, mask=last < 0))
 
 
@@ -181,7 +183,7 @@ def _temporal(stated: pa.DataType, value: Any) -> Any:
 
 
 def _float(is_narrow: bool, value: Any) -> Any:
-    if type(value) is str and value in FLOAT_WORDS:
+    if type(value) is str and value in NON_FINITE_TEXTS:
         return float(value)
     if is_narrow and type(value) in (Decimal, int) and abs(float(value)) < float("inf"):
         return as_float32(float(value))

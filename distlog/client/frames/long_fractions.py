@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 Octets = NDArray[np.uint8]
 # A set of byte positions, as a bitmap with one bit for each byte.
-Places = NDArray[np.uint64]
+Bitmap = NDArray[np.uint64]
 
 FLOAT_DIGIT_COUNT = 17
 LARGE_DIGIT_COUNT_MIN = 14
@@ -74,9 +74,9 @@ def _has_many_digits(octets: Octets) -> bool:
         return False
     count = FLOAT_DIGIT_COUNT + 1
     # The subtraction wraps around, so bytes below "0" become large.
-    digits = _places(octets - ord("0") <= 9)
-    points = _places(octets == ord("."))
-    zeros = _places(octets == ord("0"))
+    digits = _bitmap(octets - ord("0") <= 9)
+    points = _bitmap(octets == ord("."))
+    zeros = _bitmap(octets == ord("0"))
     if (_run_starts(digits, LARGE_DIGIT_COUNT_MIN) & _earlier(points, LARGE_DIGIT_COUNT_MIN)).any():
         return True
     runs = _run_starts(digits, count)
@@ -97,41 +97,41 @@ def _has_many_digits(octets: Octets) -> bool:
     else:
         return True
     # The point or the exponent lies after the digits.
-    marks = points | _places(octets | 0x20 == ord("e"))
+    marks = points | _bitmap(octets | 0x20 == ord("e"))
     return bool((runs & _earlier(marks, count)).any())
 
 
 def _has_eight_numerals(octets: Octets) -> bool:
     """Tell whether any aligned 8 bytes are all digits or points, as in every run of 15 numerals."""
-    whole_words = octets[: len(octets) // 8 * 8]
-    is_numeral = whole_words - ord(".") <= ord("9") - ord(".")
+    aligned = octets[: len(octets) // 8 * 8]
+    is_numeral = aligned - ord(".") <= ord("9") - ord(".")
     return bool((is_numeral.view(np.uint64) == ALL_TRUE).any())
 
 
-def _places(flags: NDArray[np.bool_]) -> Places:
+def _bitmap(flags: NDArray[np.bool_]) -> Bitmap:
     packed = np.packbits(flags, bitorder="little")
     return np.concatenate([packed, np.zeros(-len(packed) % 8, np.uint8)]).view("<u8")
 
 
-def _run_starts(places: Places, count: int) -> Places:
+def _run_starts(bitmap: Bitmap, count: int) -> Bitmap:
     """Return the positions at which a run of `count` consecutive members of the set begins."""
     length = 1
     while length < count:
         step = min(length, count - length)
-        places = places & _earlier(places, step)
+        bitmap = bitmap & _earlier(bitmap, step)
         length += step
-    return places
+    return bitmap
 
 
-def _earlier(places: Places, count: int) -> Places:
+def _earlier(bitmap: Bitmap, count: int) -> Bitmap:
     """Return the set with each position moved `count` bytes towards the start."""
-    moved: Places = places >> np.uint64(count)
-    moved[:-1] |= places[1:] << (64 - count)
+    moved: Bitmap = bitmap >> np.uint64(count)
+    moved[:-1] |= bitmap[1:] << (64 - count)
     return moved
 
 
-def _later(places: Places) -> Places:
+def _later(bitmap: Bitmap) -> Bitmap:
     """Return the set with each position moved one byte towards the end."""
-    moved: Places = places << np.uint64(1)
-    moved[1:] |= places[:-1] >> 63
+    moved: Bitmap = bitmap << np.uint64(1)
+    moved[1:] |= bitmap[:-1] >> 63
     return moved

@@ -78,8 +78,8 @@ class RegisteredValues:
         counts = Counter({framed.schema: count for framed, count in named if framed})
         found: Schemas = {}
         for name in counts:
-            if known := self._cache.known(name):
-                found[name] = known
+            if cached := self._cache.cached(name):
+                found[name] = cached
         missing = [name for name, _ in counts.most_common() if name not in found]
         for name in missing[:LOOKUP_COUNT_MAX]:
             try:

@@ -88,10 +88,10 @@ class AtomicWrites:
             if shard not in self._identities:
                 self._identities[shard] = IdentityPool(self._routing.of_shard(shard))
             identities = self._identities[shard]
-            places = self._places(writes, identities.first_producer_id)
+            indexes = self._indexes_by_partition(writes, identities.first_producer_id)
             appends = [
-                self._append(*partition, [writes[place] for place in each])
-                for partition, each in places.items()
+                self._append(*partition, [writes[index] for index in each])
+                for partition, each in indexes.items()
             ]
             try:
                 response = await self._deliver(identities, appends, with_commit, deadline, span)
@@ -102,10 +102,10 @@ class AtomicWrites:
                 if isinstance(error, ShardUnavailable) or not deadline.allows():
                     raise
         offsets = [0] * len(writes)
-        for (topic, partition), base in zip(places, response.base_offsets, strict=True):
+        for (topic, partition), base in zip(indexes, response.base_offsets, strict=True):
             offset_type = offset_in(partition, of_several=self._partitions.count(topic) > 1)
-            for offset, place in enumerate(places[topic, partition], base):
-                offsets[place] = offset_type(offset)
+            for offset, index in enumerate(indexes[topic, partition], base):
+                offsets[index] = offset_type(offset)
         return offsets
 
     async def _find_shard(
@@ -147,16 +147,16 @@ class AtomicWrites:
             raise InvalidRequest("transaction", problem)
         return min(needs, default=0)
 
-    def _places(
+    def _indexes_by_partition(
         self, writes: Sequence[Write], producer_id: int
     ) -> dict[tuple[str, int], list[int]]:
         """Return the indexes of the writes of each partition.
 
         The records of a topic that have no key stay together.
         """
-        places: dict[tuple[str, int], list[int]] = {}
+        indexes: dict[tuple[str, int], list[int]] = {}
         keyless: dict[str, int] = {}
-        for place, (topic, record, partition, expected_offset, _) in enumerate(writes):
+        for index, (topic, record, partition, expected_offset, _) in enumerate(writes):
             if partition is None and record.key is None:
                 if expected_offset is not None and (count := self._partitions.count(topic)) > 1:
                     raise needs_partition(topic, count)
@@ -165,14 +165,14 @@ class AtomicWrites:
                 partition = keyless[topic]
             elif partition is None:
                 partition = self._partitions.choose(topic, record.key, producer_id, 0)
-            places.setdefault((topic, partition), []).append(place)
-        if len(places) > APPEND_COUNT_MAX:
+            indexes.setdefault((topic, partition), []).append(index)
+        if len(indexes) > APPEND_COUNT_MAX:
             problem = (
-                f"it writes to {len(places)} partitions, but the limit is {APPEND_COUNT_MAX}: "
+                f"it writes to {len(indexes)} partitions, but the limit is {APPEND_COUNT_MAX}: "
                 "split it"
             )
             raise InvalidRequest("transaction", problem)
-        return places
+        return indexes
 
     def _append(
         self, topic: str, partition: int, writes: Sequence[Write]

@@ -52,7 +52,7 @@ class Responder(NamedTuple):
         members = view_of(self.response, self.response.shard).servers
         return [each.id for each in members] == [node_id]
 
-    def as_stranger(self) -> str:
+    def mismatch_text(self) -> str:
         """Describe this node for an error, because it has answered instead of the expected one."""
         node = self.node_id or "a node"
         if not self.cluster_id:

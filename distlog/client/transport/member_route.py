@@ -375,7 +375,7 @@ class MemberRoute:
         elif self._is_member(responder):
             self._probe_problem = "several members advertise this address"
         else:
-            self._probe_problem = responder.as_stranger()
+            self._probe_problem = responder.mismatch_text()
         if responder.cluster_id and not self._book.is_in_cluster(responder):
             self._direct.give_up(connection)
         return False
@@ -423,7 +423,7 @@ class MemberRoute:
                 is_in_cluster = self._book.is_in_cluster(responder)
                 if is_in_cluster and not responder.is_older:
                     return
-                problem = UPGRADE_ADVICE if is_in_cluster else responder.as_stranger()
+                problem = UPGRADE_ADVICE if is_in_cluster else responder.mismatch_text()
                 if self._book.advertiser_at(address) is None:
                     # A balancer may choose a better node for the next connection.
                     connections.give_up(connection)

@@ -277,7 +277,7 @@ class Routing:
         response = await self.of_shard(CONTROLLER)._get_servers(address)
         responder = Responder.of(response)
         if responder.cluster_id and not self.book.is_in_cluster(responder):
-            raise Unreachable(address, responder.as_stranger())
+            raise Unreachable(address, responder.mismatch_text())
         successor = Advertiser(response.shard, responder.node_id, address)
         return self.pool.member(responder.cluster_id, successor)
 
@@ -644,7 +644,7 @@ class Routing:
         if not answers:
             answers, problems = await self._ask(self._last_resort())
         if not any(answers):
-            self.pool.leave_strangers()
+            self.pool.drop_foreign_connections()
         if not answers:
             self._check_shard()
             raise Unreachable(addresses=self.names_text, problem="; ".join(problems))
