@@ -31,8 +31,8 @@ class GroupOptions(TypedDict, total=False):
     """Options of `Client.consume` for a group.  Each duration is in seconds, or a timedelta.
 
     Attributes:
-        auto_commit: Whether offsets are committed in the background, as by default.  False: only by
-            `commit`.
+        auto_commit: Whether offsets are committed in the background, as by default.  With False,
+            only `commit` commits them.
         commit_interval_s: The interval of these commits; by default 1 s.  After a crash, the
             records of one interval are read again.
         session_timeout_s: If the cluster does not hear from the program for this long, its

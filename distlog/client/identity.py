@@ -24,8 +24,8 @@ class Identity:
         groups: The groups in the token, each with the prefix `oidc-group:`.
         expires_ms: When the token expires, in milliseconds since the Unix epoch; None without a
             token.
-        is_administrator: --acl-administrators names the subject or a group, so the caller may do
-            everything.
+        is_administrator: Whether --acl-administrators names the subject or one of its groups.  The
+            caller may then do everything.
         needs_no_rule: Whether the cluster has no rules, and lets this caller do everything.
         has_own_model: True if the node has --acl-model, so it cannot tell which rules concern the
             caller.

@@ -46,7 +46,7 @@ class MovedTopic:
 
 @dataclass(frozen=True, slots=True)
 class MovePlan:
-    """The next move that a request needs.
+    """The plan of one move, as `move_topics` and `drain_shard` return it.
 
     Attributes:
         move_id: The id of the move; 0 if it has not started.
@@ -54,7 +54,8 @@ class MovePlan:
         target: The shard that gets them.
         topics: The partitions that move; empty if nothing is left to move.
         warnings: What clients lose by the move, as sentences.
-        objections: The consents that the request lacks.  The move cannot start without them.
+        objections: Why the move cannot start without `allow_split` or `allow_leaving_first_shard`;
+            empty if the request needs no further option.
         unmovable: The topics that a drain leaves behind, each with the reason and the remedy.
         later_sources: Further shards with requested partitions.  Repeat the request when this
             move is done.
@@ -89,7 +90,7 @@ class MoveStatus:
         problem: Why the move does not advance, or was cancelled; otherwise "".
         is_stuck: Whether the move is "waiting", or has not advanced for a minute.  The wait of
             a cutover for jobs or transactions does not count.
-        wait_s: The time to which the move raises that wait; 0 for the defaults.
+        wait_s: How long a cutover may wait for jobs and transactions; 0 for the defaults.
     """
 
     move_id: int

@@ -40,8 +40,9 @@ class QueueSummary:
         delayed_count: The number of jobs that are not due yet.
         dead_count: The dead letters that were not sent back.
         oldest_age_ms: How long the oldest waiting or locked job has been due.
-        fullness: The used share of the limit of retries.  At 1, the queue hands out no new jobs.
-            For an ordered queue, it is the share of the look-ahead in the fullest partition.
+        fullness: The number of retried jobs, as a share of the queue's limit for them.  At 1, the
+            queue hands out no new jobs.  An ordered queue reads ahead of blocked jobs, up to a
+            limit, and reports the used share of that limit in its fullest partition.
         problem: Why the last dead letter could not be written; "" if it was written.  An ordered
             queue also reports a job that it cannot read.
         delay_fullness: The used share of the limit of delayed jobs.  From 1 on, new delayed jobs

@@ -40,10 +40,10 @@ class ShardSummary:
         free_size: The free bytes on the fullest data disk of its voters. This figure and the rates
             are None if the shard has not reported them lately.
         byte_rate: The bytes that it appends in a second, over the last 10 seconds.
-        record_rate: The same in records.
+        record_rate: The records that it appends in a second, over the last 10 seconds.
         is_draining: Whether it gets no new partitions, after `drain_shard`.
-        stale_partitions: Up to 100 partitions that have moved away, but of which it hides a copy
-            since a recovery. `distlog shard discard` deletes these copies.
+        stale_partitions: Up to 100 partitions that have moved away, but of which a recovery has
+            left a hidden copy on this shard.  `distlog shard discard` deletes these copies.
         stale_size: The bytes of all such copies.
     """
 

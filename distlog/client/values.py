@@ -56,7 +56,8 @@ def partition_of(offset: int) -> int:
     """Return the partition of an offset that a producer returned, or of a record's offset.
 
     Args:
-        offset: The offset itself.  The result of arithmetic on it is a plain int, which gives 0.
+        offset: The offset as the client returned it.  Arithmetic on an offset gives a plain int,
+            for which this function returns 0.
     """
     return offset.partition if isinstance(offset, Offset) else 0
 
@@ -219,7 +220,10 @@ class PartitionRange:
 
     @property
     def stable_offset(self) -> int:
-        """The end for readers: the first record of an open transaction, else the high watermark."""
+        """The offset at which readers stop.
+
+        That is the first record of an open transaction, or else the high watermark.
+        """
         return self.high_watermark - self.unstable_count
 
 
@@ -311,7 +315,7 @@ class TopicRange:
 
 @dataclass(frozen=True, slots=True)
 class TimePosition:
-    """The first offset of the records from a given time on.
+    """The result of `offset_for_time`: the first record with a given time or a later one.
 
     Attributes:
         offset: The offset of the first such record; the high watermark if there is none.
@@ -334,7 +338,8 @@ class Member:
         lag: How many entries the member is behind; None unless the answering node is the leader.
         is_storage_full: Whether the member's disk is full.  Only the leader and the member itself
             know that.
-        is_voter: False: a learner, which gets its vote when it has caught up.
+        is_voter: Whether the member votes.  Otherwise it is a learner, which gets its vote when it
+            has caught up.
         peer_address: host:port for the other nodes; "" while the answering node does not know it.
         level_max: The highest cluster level that the member's version supports; 0 while the
             answering node is not connected to the member.

@@ -251,7 +251,8 @@ class Routing:
         """Return the node that a program means by an address.
 
         That is the member which advertises the address, unless the address was given.
-        Raises Unreachable if a stranger answers at the address of a former member, or of several.
+        Raises Unreachable if a node of another cluster answers at the address of a former member,
+        or if several members advertise the address and none of them answers there.
         """
         node = self.pool.at(address)
         self._note_use()
@@ -273,7 +274,10 @@ class Routing:
         return await self._successor_at(address) if self.book.advertiser_at(address) else node
 
     async def _successor_at(self, address: str) -> RemoteNode:
-        """Return the node at the address of a former member.  Raises Unreachable for a stranger."""
+        """Return the node at the address of a former member.
+
+        Raises Unreachable if that node belongs to another cluster.
+        """
         response = await self.of_shard(CONTROLLER)._get_servers(address)
         responder = Responder.of(response)
         if responder.cluster_id and not self.book.is_in_cluster(responder):
