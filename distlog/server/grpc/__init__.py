@@ -15,7 +15,8 @@
         throttling      makes calls and streams wait for their quotas
         traced          the spans of calls
       log_service       the service log.v1.Log
-        produce         Produce, ProduceStream and ProduceBatch
+        produce         Produce
+        produce_streams ProduceStream and ProduceBatch
         blocks          checks the records of writes
         bundles         splits and joins the messages of ProduceBatch
         stream_budget   limits the memory for writes

@@ -12,7 +12,7 @@ from distlog.client.transport.member_name import MemberName
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NoLeader, NotLeader
-from distlog.server.grpc.produce import ProduceBatchCall
+from distlog.server.grpc.produce_streams import ProduceBatchCall
 from distlog.server.grpc.requests import BY_KEY
 from distlog.server.grpc.rpcs import RPCS, Scope
 from tests.simulation.shards.python_clients import any_client, released_client, values_in

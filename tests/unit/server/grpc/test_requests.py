@@ -7,7 +7,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import InvalidRequest
 from distlog.records.block import VIEW_SIZE_MIN
-from distlog.server.grpc.produce import parse_request
+from distlog.server.grpc.produce_streams import parse_request
 from distlog.server.grpc.requests import FIELD_COUNT_MAX, parse
 
 HEADER = log_pb2.ProduceRequest(headers=[log_pb2.Header(name="h")]).SerializeToString()
