@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from distlog import Client, SyncClient
-from distlog.client.queues import slots
 from distlog.client.queues import session as queue_session
+from distlog.client.queues import slots
 from distlog.errors import JobLockLost, WorkerStuck
 from tests.support.process_cluster import until
 from tests.support.running import TEST_TIMEOUT_S
