@@ -208,7 +208,7 @@ def test_callbacks_of_one_block_count_and_fail_alone(log, distlog, monkeypatch, 
         is_released.wait(20)
         raise ZeroDivisionError
 
-    for module in "callback_thread", "sync.sync_producer":
+    for module in "process.callback_thread", "sync.sync_producer":
         monkeypatch.setattr(f"distlog.client.{module}.WAITING_COUNT_MAX", 10)
     monkeypatch.setattr("distlog.client.sync.sync_producer.FLUSH_CALLBACK_TIMEOUT_S", 0)
     has_begun = threading.Event()
