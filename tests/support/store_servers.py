@@ -14,9 +14,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from tests.support.own_network import UNSHARE, bring_loopback_up, can_unshare_network
 from tests.support.paths import ROOT
@@ -73,14 +76,35 @@ def main() -> int:
         if options.short
         else [each for each in files if "store_url" in each.read_text()]
     )
-    statuses = []
+    tests = {scheme: chosen or [*shared, OWN_TESTS[scheme]] for scheme in schemes}
     with tempfile.TemporaryDirectory() as directory, running_servers(Path(directory), schemes):
-        for scheme in schemes:
-            print(f"testing {scheme}://", flush=True)
-            tests = chosen or [*shared, OWN_TESTS[scheme]]
-            command = [sys.executable, "-m", "pytest", "-m", "object_store", *tests]
-            statuses.append(subprocess.call(command, env=os.environ | {SCHEME_VARIABLE: scheme}))
+        if options.short:
+            statuses = run_together(tests)
+        else:
+            statuses = [run_alone(scheme, tests[scheme]) for scheme in schemes]
     return 1 if any(statuses) else 0
+
+
+def run_alone(scheme: str, tests: Sequence[str | Path]) -> int:
+    print(f"testing {scheme}://", flush=True)
+    return run_pytest(scheme, tests).returncode
+
+
+def run_together(tests: Mapping[str, Sequence[str | Path]]) -> list[int]:
+    """Test all schemes at the same time, because the tests mostly wait.  Print failures last."""
+    run = partial(run_pytest, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    with ThreadPoolExecutor(len(tests)) as threads:
+        runs = dict(zip(tests, threads.map(run, tests, tests.values()), strict=True))
+    for scheme in sorted(runs, key=lambda scheme: runs[scheme].returncode != 0):
+        print(f"testing {scheme}://\n{runs[scheme].stdout}", end="", flush=True)
+    return [done.returncode for done in runs.values()]
+
+
+def run_pytest(
+    scheme: str, tests: Sequence[str | Path], **options: Any
+) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "pytest", "-m", "object_store", *tests]
+    return subprocess.run(command, env=os.environ | {SCHEME_VARIABLE: scheme}, **options)
 
 
 def enter_namespace() -> None:
