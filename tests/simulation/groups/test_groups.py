@@ -396,6 +396,7 @@ def forgets_offsets_at_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("plant", "violated"),

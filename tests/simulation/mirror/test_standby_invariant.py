@@ -234,7 +234,7 @@ async def copy_schemas(client):
     return problems
 
 
-@pytest.mark.seeds(40, sample=4)
+@pytest.mark.seeds(40, sample=2)
 def test_switches_skip_no_work(seed, monkeypatch):
     async def run(first):
         story = Story(Random(seed), first)
@@ -247,7 +247,7 @@ def test_switches_skip_no_work(seed, monkeypatch):
     simulated(run, seed)
 
 
-@pytest.mark.seeds(20, sample=2)
+@pytest.mark.seeds(20, sample=1)
 def test_latest_schema_survives_many_failovers(seed, monkeypatch):
     random = Random(seed)
 

@@ -217,6 +217,7 @@ RULES = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("rule", RULES)
 def test_missing_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:

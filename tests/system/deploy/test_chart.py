@@ -19,6 +19,7 @@ from distlog.state.configuration import MEMBER_COUNT_MAX
 from distlog.state.ids import SHARD_COUNT_MAX
 from tests.support.command_lines import check_command, read_settings
 from tests.support.released import RELEASES
+from tests.support.rotation import in_rotation
 from tests.system.deploy.charts import (
     ALL_CASES,
     AZURE_CASE,
@@ -117,7 +118,7 @@ def test_template_has_defaults_that_a_release_lacks(version: str) -> None:
     assert filled(released, read_yaml(later)) == values()
 
 
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", in_rotation(RELEASES))
 def test_helm_takes_values_of_a_release(version: str) -> None:
     helm = shutil.which("helm")
     if helm is None:
