@@ -86,25 +86,27 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
     The id is empty if the host does not answer.
     """
     name, port = host_and_port(address) or ("", 0)
-    places = [address]
+    host_addresses = [address]
     with contextlib.suppress(OSError):
         async with asyncio.timeout(ASK_TIMEOUT_S):
             if len(hosts := await resolve(name)) > 1:
-                places = [address_text(each, port) for each in hosts[:ADDRESS_COUNT_MAX]]
+                host_addresses = [address_text(each, port) for each in hosts[:ADDRESS_COUNT_MAX]]
 
-    async def ask(place: str) -> tuple[str, str]:
-        node = routing.pool.separate_node(place, known_as="" if place == address else name)
+    async def ask(host_address: str) -> tuple[str, str]:
+        node = routing.pool.separate_node(
+            host_address, known_as="" if host_address == address else name
+        )
         try:
             request = log_pb2.GetServersRequest()
             answer = await node.log.GetServers(request, timeout=IDENTIFY_TIMEOUT_S)
         except AioRpcError:
-            return place, ""
+            return host_address, ""
         finally:
             await node.close()
         # A data shard names the old shard 0 until `distlog shard replace 0`.
-        return place, "" if answer.shard != CONTROLLER else answer.cluster_id
+        return host_address, "" if answer.shard != CONTROLLER else answer.cluster_id
 
-    return await asyncio.gather(*map(ask, places))
+    return await asyncio.gather(*map(ask, host_addresses))
 
 
 async def nodes_in(shard: int, routing: Routing, given: Iterable[str]) -> list[RemoteNode]:

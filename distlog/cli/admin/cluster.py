@@ -348,7 +348,7 @@ def _other_cluster(client: Client, server: Server) -> str:
     from distlog.client.admin import routing_of
 
     routing = routing_of(client)
-    # Behind a tunnel no address is proven, and the node at an address may be a healthy stranger.
+    # Behind a tunnel no address is proven, and the node at an address may be another, healthy one.
     if not (server.address and routing.book.proven):
         return ""
     responder = routing.pool.connections_at(server.address).last_responder
@@ -525,7 +525,7 @@ NODE_COLUMNS = (
     "DISK",
     "COPY",
 )
-DISK_WORDS = {True: "full", False: "ok", None: UNKNOWN}
+DISK_CELLS = {True: "full", False: "ok", None: UNKNOWN}
 
 
 def unusual_keys(nodes: Sequence[dict[str, Any]]) -> list[str]:
@@ -556,7 +556,7 @@ def node_cells(node: dict[str, Any], nodes: Sequence[dict[str, Any]]) -> list[st
         cell(node["lag"]),
         "yes" if node["connected"] else "no",
         cell(node["level"]),
-        "damaged" if node["damaged"] else DISK_WORDS[node["storage_full"]],
+        "damaged" if node["damaged"] else DISK_CELLS[node["storage_full"]],
         copy_cell(node["copy"]),
     ]
     return [*cells, *(str(node[key] or UNKNOWN) for key in unusual_keys(nodes))]
@@ -614,7 +614,7 @@ HEALTH_COLUMNS = ("NODE", "READY", "STATE", "UPTIME", "VERSION", "DISK FREE", "W
 PROBLEM_COLUMNS = ("LAST PROBLEMS", "NODE", "LEVEL", "WHAT")
 # The most warnings and errors to show, for all nodes together.
 PROBLEM_COUNT_MAX = 5
-READY_WORDS = {True: "yes", False: "no", None: UNKNOWN}
+READY_CELLS = {True: "yes", False: "no", None: UNKNOWN}
 
 
 def health_cells(node: dict[str, Any]) -> list[str]:
@@ -625,7 +625,7 @@ def health_cells(node: dict[str, Any]) -> list[str]:
     journal = "" if journal_free is None else f" (journal {size_text(journal_free)})"
     return [
         node["node_id"],
-        READY_WORDS[node["ready"]],
+        READY_CELLS[node["ready"]],
         node["state"] or UNKNOWN,
         UNKNOWN if uptime_s is None else uptime_text(int(uptime_s)),
         node["version"] or UNKNOWN,

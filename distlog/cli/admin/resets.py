@@ -14,7 +14,7 @@ from distlog.cli.admin.topic import topic_name
 from distlog.cli.common.arguments import add_partition_argument
 from distlog.cli.common.connecting import SILENCE_MAX_S, ActionResult
 from distlog.cli.common.terminal import cell, print_waiting, table
-from distlog.cli.common.units import MOMENT_WORDS, is_offset, moment_ms, searched_ms
+from distlog.cli.common.units import TIME_FORMAT_TEXT, is_offset, moment_ms, searched_ms
 from distlog.errors import ConfigurationInvalid
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def add_reset_arguments(reset: argparse.ArgumentParser, kind: str) -> None:
 
 def check_reset(namespace: argparse.Namespace) -> None:
     """Check the arguments before calling the cluster."""
-    place_of(namespace.to)
+    reset_target(namespace.to)
     if namespace.partition is not None and not namespace.topic:
         raise ConfigurationInvalid("--partition", "needs --topic")
 
@@ -57,14 +57,14 @@ def check_reset(namespace: argparse.Namespace) -> None:
 async def run_reset(
     reset_offsets: Callable[..., Awaitable[Sequence[OffsetReset]]], namespace: argparse.Namespace
 ) -> ActionResult:
-    place = place_of(namespace.to)
+    target = reset_target(namespace.to)
     with ExitStack() as stack:
-        if "timestamp_ms" in place:
+        if "timestamp_ms" in target:
             loop = asyncio.get_running_loop()
             stack.callback(loop.call_later(SILENCE_MAX_S, print_waiting, SEARCHING).cancel)
         resets = await reset_offsets(
             namespace.name,
-            **place,
+            **target,
             topic=namespace.topic or "",
             partitions=[] if namespace.partition is None else [namespace.partition],
             dry_run=namespace.dry_run,
@@ -85,7 +85,7 @@ async def run_reset(
     return fields, f"{heading}\n\n{table(RESET_COLUMNS, rows)}"
 
 
-def place_of(text: str) -> dict[str, Any]:
+def reset_target(text: str) -> dict[str, Any]:
     """Convert `--to` for `Client.reset_group`.  Raises ConfigurationInvalid."""
     if text in ENDS:
         return {"to": ENDS[text]}
@@ -93,6 +93,6 @@ def place_of(text: str) -> dict[str, Any]:
         return {"to": int(text)}
     timestamp_ms = moment_ms(text)
     if timestamp_ms is None:
-        problem = f"must be earliest, latest, an offset or {MOMENT_WORDS}, not {text!r}"
+        problem = f"must be earliest, latest, an offset or {TIME_FORMAT_TEXT}, not {text!r}"
         raise ConfigurationInvalid("--to", problem)
     return {"timestamp_ms": searched_ms(timestamp_ms)}

@@ -24,7 +24,7 @@ from distlog.cli.common.arguments import (
 from distlog.cli.common.connecting import ActionResult, print_action
 from distlog.cli.common.terminal import is_terminal, print_error, print_warning, table, write_line
 from distlog.cli.common.units import (
-    MOMENT_WORDS,
+    TIME_FORMAT_TEXT,
     is_offset,
     kept_age_ms,
     kept_size,
@@ -197,17 +197,17 @@ def _add_shards(parser: argparse.ArgumentParser, meaning: str) -> None:
 
 
 def _add_limits(
-    parser: argparse.ArgumentParser, default: int | None, words: tuple[str, str, str]
+    parser: argparse.ArgumentParser, default: int | None, default_texts: tuple[str, str, str]
 ) -> None:
-    """Add the flags for the sizes of segments and records.  `words` describe their defaults."""
+    """Add the flags for the sizes of segments and records, with `default_texts` in their help."""
     parser.add_argument(
         "--segment-size",
         type=segment_size,
         metavar="BYTES",
         default=default,
         help=(
-            f"size of the records in one file, 4KiB to 1GiB (default: {words[0]}). Retention "
-            "removes whole files"
+            f"size of the records in one file, 4KiB to 1GiB (default: {default_texts[0]}). "
+            "Retention removes whole files"
         ),
     )
     parser.add_argument(
@@ -215,30 +215,30 @@ def _add_limits(
         type=segment_record_count,
         metavar="N",
         default=default,
-        help=f"number of records in one file, 16 to 16777216 (default: {words[1]})",
+        help=f"number of records in one file, 16 to 16777216 (default: {default_texts[1]})",
     )
     parser.add_argument(
         "--record-size-max",
         type=record_size,
         metavar=f"BYTES|{USUAL}",
         default=default,
-        help=f"largest record, and largest batch of a Kafka client (default: {words[2]})",
+        help=f"largest record, and largest batch of a Kafka client (default: {default_texts[2]})",
     )
 
 
-def _add_retention(parser: argparse.ArgumentParser, words: tuple[str, str]) -> None:
-    """Add the flags for retention.  `words` describe the defaults of size and age."""
+def _add_retention(parser: argparse.ArgumentParser, default_texts: tuple[str, str]) -> None:
+    """Add the flags for retention by size and by age, with `default_texts` in their help."""
     parser.add_argument(
         "--retention-size",
         type=kept_size,
         metavar=f"BYTES|{ALL}",
-        help=f"keep at least this many bytes of the newest records (default: {words[0]})",
+        help=f"keep at least this many bytes of the newest records (default: {default_texts[0]})",
     )
     parser.add_argument(
         "--retention-age",
         type=kept_age_ms,
         metavar=f"AGE|{FOREVER}",
-        help=f"keep records at least this long: 7d, 12h, 30m, 90s (default: {words[1]})",
+        help=f"keep records at least this long: 7d, 12h, 30m, 90s (default: {default_texts[1]})",
     )
 
 
@@ -588,7 +588,7 @@ def first_kept(text: str) -> int | TrimTime | None:
         return int(text)
     timestamp_ms = moment_ms(text)
     if timestamp_ms is None:
-        problem = f"must be an offset, end or {MOMENT_WORDS}, not {text!r}"
+        problem = f"must be an offset, end or {TIME_FORMAT_TEXT}, not {text!r}"
         raise ConfigurationInvalid("--before", problem)
     return TrimTime(timestamp_ms)
 

@@ -83,7 +83,7 @@ class CommandParser(argparse.ArgumentParser):
 
         Raises ConfigurationInvalid for an unknown flag, and suggests the nearest known flag.
         """
-        if self.default_action and arguments and arguments[0] not in self._first_words():
+        if self.default_action and arguments and arguments[0] not in self._flags_and_actions():
             arguments = [self.default_action, *arguments]
         namespace, unknown = self.parse_known_args(arguments)
         for argument in unknown:
@@ -110,12 +110,12 @@ class CommandParser(argparse.ArgumentParser):
         hint = nearest(flag, flags) or f"; see {self.prog} --help"
         return ConfigurationInvalid(flag, f"there is no such flag{hint}")
 
-    def _first_words(self) -> list[str]:
+    def _flags_and_actions(self) -> list[str]:
         """Return the command's own flags, and the names of its actions."""
-        words: list[str] = []
+        names: list[str] = []
         for action in self._actions:
-            words.extend(action.option_strings or action.choices or ())
-        return words
+            names.extend(action.option_strings or action.choices or ())
+        return names
 
     def flags(self) -> list[str]:
         """Return all flags of the command and of its actions."""

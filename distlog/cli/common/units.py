@@ -14,7 +14,7 @@ OFFSET_MAX = (1 << 63) - 1
 OLDEST_MS = 946_684_800_000
 # The end of the year 9999.
 NEWEST_MS = 253_402_300_799_999
-MOMENT_WORDS = "a time with its zone like 2026-01-31T12:00:00Z"
+TIME_FORMAT_TEXT = "a time with its zone like 2026-01-31T12:00:00Z"
 
 
 def size(text: str) -> int:

@@ -242,10 +242,10 @@ def conclusion(surveys: list[DirectorySurvey], comparison: Comparison | None) ->
         for partition in directory_survey.partitions
     )
     text = " and ".join(wrong) or f"nothing is wrong with {records} records"
-    return text if comparison is None else text + _compared_words(comparison)
+    return text if comparison is None else text + _comparison_summary(comparison)
 
 
-def _compared_words(comparison: Comparison) -> str:
+def _comparison_summary(comparison: Comparison) -> str:
     """Return the result of `--compare` for the summary."""
     if comparison.record_count:
         count = count_text(comparison.record_count, "record")

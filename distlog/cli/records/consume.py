@@ -42,7 +42,7 @@ from distlog.cli.common.arguments import (
 from distlog.cli.common.connecting import connected
 from distlog.cli.common.streams import while_somebody_reads
 from distlog.cli.common.terminal import print_error, print_remark
-from distlog.cli.common.units import MOMENT_WORDS, is_offset, moment_or_ago
+from distlog.cli.common.units import TIME_FORMAT_TEXT, is_offset, moment_or_ago
 from distlog.cli.records.json_records import json_bytes, json_line
 from distlog.cli.records.schema_records import Decoding
 from distlog.errors import ConfigurationInvalid, InvalidRequest, OffsetOutOfRange
@@ -56,10 +56,10 @@ EXAMPLES = (
     "distlog consume -t logs --from 2026-01-31T12:00:00Z -n 100 --json",
     "distlog consume -t logs --from 2h --until 1h",
 )
-TIME_WORDS = f"{MOMENT_WORDS}, or an age like 15m"
+TIME_OR_AGE_TEXT = f"{TIME_FORMAT_TEXT}, or an age like 15m"
 TIMEOUT_S = 60.0
-# The words of --from for the names that Kafka and `Client.consume` use.
-OTHER_WORDS = {"earliest": "start", "latest": "end"}
+# --from also takes the names that Kafka and `Client.consume` use.
+START_ALIASES = {"earliest": "start", "latest": "end"}
 # Returns the lines of a batch.  It is async only because it may have to fetch a schema.
 LinesOf = Callable[["Batch"], Awaitable[list[bytes]]]
 
@@ -92,7 +92,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--from",
         dest="start",
-        type=lambda word: OTHER_WORDS.get(word, word),
+        type=lambda text: START_ALIASES.get(text, text),
         default="start",
         metavar="OFFSET|start|end|TIME",
         help=(
@@ -150,7 +150,7 @@ def until_time(text: str) -> datetime:
     """Parse the value of --until."""
     moment = time_of(text)
     if moment is None:
-        raise argparse.ArgumentTypeError(f"must be {TIME_WORDS}, not {text!r}")
+        raise argparse.ArgumentTypeError(f"must be {TIME_OR_AGE_TEXT}, not {text!r}")
     return moment
 
 
@@ -161,7 +161,7 @@ def run(namespace: argparse.Namespace) -> int:
     if namespace.last is not None and start != "start":
         raise ConfigurationInvalid("--last", "does not go with --from")
     if start not in ("start", "end") and not is_offset(start) and time_of(start) is None:
-        problem = f"must be an offset, start, end or {TIME_WORDS}, not {start!r}"
+        problem = f"must be an offset, start, end or {TIME_OR_AGE_TEXT}, not {start!r}"
         raise ConfigurationInvalid("--from", problem)
     if namespace.group is not None:
         check_group_arguments(namespace)
@@ -382,7 +382,7 @@ def remark_on_tombstones() -> None:
 # --- Consumer groups ------------------------------------------------------------------------------
 
 
-# The client's names for the place where a new group starts.
+# The client's names for the position at which a new group starts.
 STARTS = {"start": "earliest", "end": "latest"}
 # The command prints this many records at a time.  It can then commit, and release partitions, even
 # while a slow program reads its output.

@@ -47,11 +47,11 @@ def judge(first: Sequence[str], rows: Sequence[Sequence[str]]) -> Verdict:
     rows = [row for row in rows if not (is_row_count(row) or is_ruler(row))]
     rows = [row for row in rows if not is_repeat(row, first)] or rows
     columns = [
-        (name.strip(), _column(rows, place))
-        for place, name in enumerate(first)
+        (name.strip(), _column(rows, column_index))
+        for column_index, name in enumerate(first)
         if name.strip().lower() not in MISSING
     ]
-    has_name = any(_is_word_above_figures(*each) for each in columns)
+    has_name = any(_is_text_above_figures(*each) for each in columns)
     if not any(_is_figure(name) for name, _ in columns):
         recurs = any(name in values for name, values in columns)
         return Verdict.HEADINGS if has_name and not recurs else Verdict.UNCLEAR
@@ -83,8 +83,8 @@ def is_ruler(values: Sequence[str]) -> bool:
     return all(map(RULER.fullmatch, filled)) and any("---" in each for each in filled)
 
 
-def _column(rows: Sequence[Sequence[str]], place: int) -> list[str]:
-    values = (row[place].strip() for row in rows if place < len(row))
+def _column(rows: Sequence[Sequence[str]], column_index: int) -> list[str]:
+    values = (row[column_index].strip() for row in rows if column_index < len(row))
     return [each for each in values if each.lower() not in MISSING]
 
 
@@ -93,7 +93,7 @@ def _is_figure(text: str) -> bool:
     return is_short and any(map(str.isdigit, text)) and bool(FIGURE.fullmatch(text))
 
 
-def _is_word_above_figures(name: str, values: list[str]) -> bool:
+def _is_text_above_figures(name: str, values: list[str]) -> bool:
     return bool(values) and not _is_figure(name) and all(map(_is_figure, values))
 
 

@@ -17,8 +17,8 @@ from distlog.cli.records.csv_rows import NO_SEPARATOR, RowSplitter
 from distlog.cli.records.input_errors import InvalidInput
 
 SEPARATORS = ",;\t|"
-# The words of --separator for characters that are hard to type.
-SEPARATOR_WORDS = {"tab": "\t", "space": " ", "none": NO_SEPARATOR}
+# The names that --separator takes for characters that are hard to type.
+SEPARATOR_NAMES = {"tab": "\t", "space": " ", "none": NO_SEPARATOR}
 # The headings of R's `write.table`: quoted, and separated by blanks.
 BLANK_SEPARATED = re.compile(r'"[^"]*"( "[^"]*")+\r?')
 # The beginnings of lines that are probably not headings.
@@ -161,7 +161,10 @@ def _cells(lines: Lines, separator: str) -> list[Cells]:
             values = [row.text]
             is_malformed = True
         others = [each for each in QUOTED.sub("_", row.text).split(separator)[1:] if each]
-        width = max((place for place, each in enumerate(values, 1) if each.strip()), default=0)
+        width = max(
+            (column_number for column_number, each in enumerate(values, 1) if each.strip()),
+            default=0,
+        )
         if width:
             is_spaced = bool(others) and all(each.startswith(" ") for each in others)
             found.append(Cells(row.line, values, width, is_spaced, is_set_off, is_malformed))
@@ -290,9 +293,9 @@ def _doubt_headings(headings: Cells, rows: list[Cells], *, has_row_names: bool =
     verdict = judge(names, values)
     if verdict is Verdict.HEADINGS:
         return False
-    for place, row in enumerate(rows[:-1]):
-        begins_table = row.is_set_off and not rows[place + 1].is_set_off
-        if begins_table and judge(row.values, values[place + 1 :]) is Verdict.HEADINGS:
+    for index, row in enumerate(rows[:-1]):
+        begins_table = row.is_set_off and not rows[index + 1].is_set_off
+        if begins_table and judge(row.values, values[index + 1 :]) is Verdict.HEADINGS:
             raise _unclear_headings(headings.line, row.line)
     if verdict is Verdict.DATA:
         raise _no_headings(headings.line, "has a number or a time, like the rows below it")
@@ -315,5 +318,5 @@ def _no_headings(line: int, cause: str) -> InvalidInput:
 
 
 def _flag(separator: str) -> str:
-    words = [word for word, each in SEPARATOR_WORDS.items() if each == separator]
-    return f"--separator {words[0] if words else repr(separator)}"
+    names = [name for name, each in SEPARATOR_NAMES.items() if each == separator]
+    return f"--separator {names[0] if names else repr(separator)}"

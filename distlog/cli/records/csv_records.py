@@ -171,7 +171,7 @@ class CsvReader:
             self._headings_end = number
             return []
         if not self._names:
-            self._names = [_column_name(place) for place in range(len(values))]
+            self._names = [_column_name(index) for index in range(len(values))]
         if self._leaves_out(row, values):
             return []
         if self._blank_line:
@@ -204,10 +204,10 @@ class CsvReader:
         self._warn_once(f"{'leaving out' if is_left_out else 'writing'} {kind}", row.line)
         return is_left_out
 
-    def _warn_once(self, words: str, line: int) -> None:
-        if words not in self._warnings:
-            self._warnings.add(words)
-            self._warn(f"{words}, first in line {line}")
+    def _warn_once(self, warning: str, line: int) -> None:
+        if warning not in self._warnings:
+            self._warnings.add(warning)
+            self._warn(f"{warning}, first in line {line}")
 
     def _headings(self, row: Row, values: list[str]) -> list[str]:
         names = [name.strip() for name in values]
@@ -217,9 +217,9 @@ class CsvReader:
             names.pop()
         if not all(names):
             # pandas and R write the index of a table without a heading.
-            added = [_column_name(place) for place, name in enumerate(names) if not name]
+            added = [_column_name(index) for index, name in enumerate(names) if not name]
             self._warn(f"columns without a heading get the names {', '.join(added)}")
-            names = [name or _column_name(place) for place, name in enumerate(names)]
+            names = [name or _column_name(index) for index, name in enumerate(names)]
         for name, count in Counter(names).items():
             if count > 1:
                 problem = (
@@ -236,5 +236,5 @@ class CsvReader:
         return names
 
 
-def _column_name(place: int) -> str:
-    return f"column_{place + 1}"
+def _column_name(index: int) -> str:
+    return f"column_{index + 1}"

@@ -6,4 +6,4 @@ from distlog.errors import InvalidRequest
 
 
 class InvalidInput(InvalidRequest):
-    """`field` is a place, such as "line 7" or "the input", and `problem` continues the sentence."""
+    """`field` is a location, such as "line 7", and `problem` continues the sentence."""

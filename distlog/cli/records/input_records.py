@@ -19,7 +19,7 @@ from distlog.schemas.json_values import json_text, load_json
 LONE_RETURN = (
     "has a \\r without \\n, the line end of old Macs: save it with line ends of Windows or Unix"
 )
-# The words of --keep, with the field that each one keeps.
+# The choices of --keep, with the field that each one keeps.
 KEPT_FIELDS = {"times": "timestamp_ms", "partitions": "partition"}
 # The fields of `distlog consume --json`.
 # Topic and offset are accepted but not kept, because a copy gets its own.
@@ -111,7 +111,7 @@ class JsonReader:
         """Begin before the first line.
 
         Args:
-            keep: The words of --keep; see KEPT_FIELDS.
+            keep: The choices of --keep; see KEPT_FIELDS.
             warn: Called once for each kind of information that the records lose.
             with_schema: The parts, "key" and "value", that a schema will encode.  These parts are
                 returned as JSON.
@@ -121,8 +121,8 @@ class JsonReader:
         self._keep = keep
         self._warn = warn
         self._count = 0
-        # The words of --keep that were not given, and whose loss was not reported yet.
-        self._dropped = [word for word in KEPT_FIELDS if word not in keep]
+        # The choices of --keep that were not given, and whose loss was not reported yet.
+        self._dropped = [choice for choice in KEPT_FIELDS if choice not in keep]
         # The unknown fields that were already reported.
         self._unknown: set[str] = set()
         self._has_warned_of_time = False
@@ -139,44 +139,44 @@ class JsonReader:
         return []
 
     def _record(self, line: bytes) -> InputRecord:
-        place = f"line {self._count}"
+        location = f"line {self._count}"
         try:
             fields = load_json(line, refuses_repeats=True)
         except (json.JSONDecodeError, UnicodeError, RecursionError):
             fields = None
         except ValueError as error:
-            raise InvalidInput(place, f"cannot be read: {error}") from None
+            raise InvalidInput(location, f"cannot be read: {error}") from None
         if not isinstance(fields, dict):
             problem = "is not a JSON object: --format json reads one per line"
-            raise InvalidInput(place, LONE_RETURN if b"\r" in line.strip() else problem)
-        value = self._part(fields, "value", place)
+            raise InvalidInput(location, LONE_RETURN if b"\r" in line.strip() else problem)
+        value = self._part(fields, "value", location)
         if value is None and "value" not in fields:
             problem = (
                 "has no value: --format json reads the output of `distlog consume --json`; "
                 "without it, each line is a value"
             )
-            raise InvalidInput(place, problem)
+            raise InvalidInput(location, problem)
         headers = fields.get("headers") or []
         if not isinstance(headers, list) or not all(isinstance(each, dict) for each in headers):
-            raise InvalidInput(place, "has headers that are not a list of objects")
+            raise InvalidInput(location, "has headers that are not a list of objects")
         record = InputRecord(
             value,
-            self._part(fields, "key", place),
-            (*(self._header(each, place) for each in headers), *self._headers),
-            self._time(fields, place),
-            self._kept(fields, "partitions", place),
+            self._part(fields, "key", location),
+            (*(self._header(each, location) for each in headers), *self._headers),
+            self._time(fields, location),
+            self._kept(fields, "partitions", location),
         )
-        self._warn_unknown(fields.keys() - RECORD_FIELDS, "", place)
-        words = [word for word in self._dropped if KEPT_FIELDS[word] in fields]
-        if words:
-            self._dropped = [word for word in self._dropped if word not in words]
+        self._warn_unknown(fields.keys() - RECORD_FIELDS, "", location)
+        dropped = [choice for choice in self._dropped if KEPT_FIELDS[choice] in fields]
+        if dropped:
+            self._dropped = [choice for choice in self._dropped if choice not in dropped]
             self._warn(
-                f"dropping the {' and '.join(words)} of the input; --keep {','.join(words)} keeps "
-                "them"
+                f"dropping the {' and '.join(dropped)} of the input; "
+                f"--keep {','.join(dropped)} keeps them"
             )
         return record
 
-    def _part(self, fields: dict[str, Any], name: str, place: str) -> bytes | None:
+    def _part(self, fields: dict[str, Any], name: str, location: str) -> bytes | None:
         """Return the key or the value.
 
         `distlog consume --decode` marks a decoded part with the field NAME_schema_id.
@@ -188,58 +188,62 @@ class JsonReader:
                 try:
                     return json_text(given).encode(errors="backslashreplace")
                 except RecursionError:
-                    raise InvalidInput(place, f"has a {name} that is nested too deeply") from None
+                    raise InvalidInput(
+                        location, f"has a {name} that is nested too deeply"
+                    ) from None
         elif is_decoded:
             flag = "--key-schema" if name == "key" else "--schema"
             problem = (
                 f"has a decoded {name}: give {flag}, or copy its bytes with `distlog consume` "
                 "without --decode"
             )
-            raise InvalidInput(place, problem)
-        return _bytes_in(fields, name, place)
+            raise InvalidInput(location, problem)
+        return _bytes_in(fields, name, location)
 
-    def _header(self, fields: dict[str, Any], place: str) -> tuple[str, bytes | None]:
+    def _header(self, fields: dict[str, Any], location: str) -> tuple[str, bytes | None]:
         name = fields.get("name")
         if not isinstance(name, str | int):
             raise InvalidInput(
-                place, 'has a header without a name: write {"name": ..., "value": ...}'
+                location, 'has a header without a name: write {"name": ..., "value": ...}'
             )
-        self._warn_unknown(fields.keys() - HEADER_FIELDS, "headers.", place)
-        value = _bytes_in(fields, "value", place)
+        self._warn_unknown(fields.keys() - HEADER_FIELDS, "headers.", location)
+        value = _bytes_in(fields, "value", location)
         if value is None and "value" not in fields:
             value = b""
         return str(name), value
 
-    def _time(self, fields: dict[str, Any], place: str) -> int | None:
-        timestamp_ms = self._kept(fields, "times", place)
+    def _time(self, fields: dict[str, Any], location: str) -> int | None:
+        timestamp_ms = self._kept(fields, "times", location)
         if timestamp_ms is None or timestamp_ms >= 0:
             return timestamp_ms
         if not self._has_warned_of_time:
             self._has_warned_of_time = True
-            self._warn(f"{place} has a negative timestamp_ms: such records get the leader's time")
+            self._warn(
+                f"{location} has a negative timestamp_ms: such records get the leader's time"
+            )
         return None
 
-    def _kept(self, fields: dict[str, Any], word: str, place: str) -> int | None:
-        """Return the field that a word of --keep stands for; None if the word was not given."""
-        if word not in self._keep:
+    def _kept(self, fields: dict[str, Any], choice: str, location: str) -> int | None:
+        """Return the field that a choice of --keep stands for; None if it was not chosen."""
+        if choice not in self._keep:
             return None
-        number = fields.get(KEPT_FIELDS[word])
+        number = fields.get(KEPT_FIELDS[choice])
         if type(number) is not int:
-            problem = f"has no whole number in {KEPT_FIELDS[word]}, which --keep {word} needs"
-            raise InvalidInput(place, problem)
+            problem = f"has no whole number in {KEPT_FIELDS[choice]}, which --keep {choice} needs"
+            raise InvalidInput(location, problem)
         return number
 
-    def _warn_unknown(self, names: set[str], prefix: str, place: str) -> None:
+    def _warn_unknown(self, names: set[str], prefix: str, location: str) -> None:
         for name in sorted(names):
             if prefix + name not in self._unknown and len(self._unknown) < UNKNOWN_COUNT_MAX:
                 self._unknown.add(prefix + name)
                 self._warn(
-                    f"dropping the field {prefix + name!r}, first in {place}; without --format "
+                    f"dropping the field {prefix + name!r}, first in {location}; without --format "
                     "json, each whole line is a value"
                 )
 
 
-def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
+def _bytes_in(fields: dict[str, Any], name: str, location: str) -> bytes | None:
     """Return the bytes of a field: the text in NAME, or the base64 in NAME_base64."""
     text = fields.get(name)
     encoded = fields.get(f"{name}_base64")
@@ -247,14 +251,16 @@ def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
         try:
             return base64.b64decode(encoded, validate=True)
         except ValueError as error:
-            raise InvalidInput(place, f"has no valid base64 in {name}_base64 ({error})") from None
+            raise InvalidInput(
+                location, f"has no valid base64 in {name}_base64 ({error})"
+            ) from None
     if encoded is not None:
-        raise InvalidInput(place, f"has no text in {name}_base64: quote it")
+        raise InvalidInput(location, f"has no text in {name}_base64: quote it")
     if text is not None and not isinstance(text, str):
-        raise InvalidInput(place, f"has a {name} that is not a text: quote it")
+        raise InvalidInput(location, f"has a {name} that is not a text: quote it")
     try:
         return None if text is None else text.encode()
     except UnicodeEncodeError:
         raise InvalidInput(
-            place, f"has half of a character (a lone surrogate) in its {name}"
+            location, f"has half of a character (a lone surrogate) in its {name}"
         ) from None

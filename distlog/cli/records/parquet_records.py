@@ -59,7 +59,7 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
     keep = namespace.keep or ()
     has_remarked = False
     given_key = None if namespace.key is None else os.fsencode(namespace.key)
-    for place, path, constants in _sources(file, namespace.file):
+    for error_prefix, path, constants in _sources(file, namespace.file):
         names: list[str] = []
         try:
             with open(path, "rb", closefd=path != file) as opened:
@@ -85,9 +85,13 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
                         yield InputRecord(value, key, all_headers, timestamp_ms, partition)
         except InvalidRequest as error:
             remedy = "" if namespace.schema else _remedy(error, names)
-            raise InvalidInput("the input", f"{place}cannot be written: {error}{remedy}") from None
+            raise InvalidInput(
+                "the input", f"{error_prefix}cannot be written: {error}{remedy}"
+            ) from None
         except (pa.ArrowException, OSError, ValueError) as error:
-            raise InvalidInput("the input", f"{place}cannot be read as Parquet: {error}") from None
+            raise InvalidInput(
+                "the input", f"{error_prefix}cannot be read as Parquet: {error}"
+            ) from None
 
 
 def _directory_columns(constants: Constants, names: list[str]) -> Constants:

@@ -51,7 +51,7 @@ from distlog.cli.common.arguments import (
 from distlog.cli.common.connecting import connected
 from distlog.cli.common.signals import EXIT_INTERRUPTED
 from distlog.cli.common.terminal import print_error, print_note, print_remark, progress
-from distlog.cli.records.csv_layout import SEPARATOR_WORDS
+from distlog.cli.records.csv_layout import SEPARATOR_NAMES
 from distlog.cli.records.csv_records import CsvReader
 from distlog.cli.records.file_kinds import DocumentCheck
 from distlog.cli.records.input_errors import InvalidInput
@@ -204,7 +204,7 @@ def add_format_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--keep",
-        type=kept_words,
+        type=keep_choices,
         metavar="times,partitions",
         help=(
             "with --format json or parquet: give the records the times of the input, its "
@@ -231,17 +231,17 @@ def add_format_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def kept_words(text: str) -> list[str]:
+def keep_choices(text: str) -> list[str]:
     """Parse the value of --keep."""
-    words = text.split(",")
-    if set(words) <= KEPT_FIELDS.keys():
-        return words
+    choices = text.split(",")
+    if set(choices) <= KEPT_FIELDS.keys():
+        return choices
     raise argparse.ArgumentTypeError(f"must be times, partitions or times,partitions, not {text!r}")
 
 
 def csv_separator(text: str) -> str:
     """Parse the value of --separator."""
-    separator = "\t" if text == "\\t" else SEPARATOR_WORDS.get(text, text)
+    separator = "\t" if text == "\\t" else SEPARATOR_NAMES.get(text, text)
     if len(separator) == 1 and separator not in '"\r\n':
         return separator
     raise argparse.ArgumentTypeError(f"must be one character, tab, space or none, not {text!r}")
@@ -366,7 +366,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
         namespace.encoders = await encoders_of(client, namespace)
         if namespace.expected_offset is not None:
             summary.error = advice_without_count(counted_as(namespace))
-            await produce_in_place(client, file, namespace, summary)
+            await produce_at_expected_offset(client, file, namespace, summary)
             return
         producer = await client.open_producer(
             namespace.topic, partition=namespace.partition, delivery_timeout_s=namespace.timeout
@@ -398,7 +398,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
             summary.duration_s = round(loop.time() - started, 3)
 
 
-async def produce_in_place(
+async def produce_at_expected_offset(
     client: Client, file: int, namespace: argparse.Namespace, summary: ProduceSummary
 ) -> None:
     """Write each line only if nobody else has written since the previous line.

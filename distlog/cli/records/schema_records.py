@@ -64,8 +64,8 @@ class Decoding:
     def _remark(self, record: Record, name: str, problem: str) -> None:
         self._remark_count += 1
         if self._remark_count <= REMARKS_MAX:
-            place = f"offset {int(record.offset)} of partition {record.partition}"
-            print_remark(f"the {name} at {place} is not decoded: {printable(problem)}")
+            location = f"offset {int(record.offset)} of partition {record.partition}"
+            print_remark(f"the {name} at {location} is not decoded: {printable(problem)}")
 
 
 def add_schema_arguments(parser: argparse.ArgumentParser) -> None:
@@ -151,7 +151,7 @@ class SchemaReader:
         encoder = self._encoders.get(name)
         if text is None or encoder is None:
             return text
-        place = f"line {self._count}"
+        location = f"line {self._count}"
         version = encoder.version
         try:
             value = load_json(text, refuses_repeats=True)
@@ -162,9 +162,11 @@ class SchemaReader:
                 else getattr(error, "msg", error)
             )
             problem = f"has a {name} that is not JSON ({cause}): write one per line"
-            raise InvalidInput(place, LONE_RETURN if b"\r" in text.strip() else problem) from None
+            raise InvalidInput(
+                location, LONE_RETURN if b"\r" in text.strip() else problem
+            ) from None
         try:
             return encoder(value)
         except SchemaMismatch as error:
             problem = f"does not fit version {version.version} of {version.subject}: {error}"
-            raise InvalidInput(place, printable(problem)) from None
+            raise InvalidInput(location, printable(problem)) from None
