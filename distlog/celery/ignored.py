@@ -81,8 +81,8 @@ def warn_of_arguments(arguments: Mapping[str, Any] | None, *, auto_delete: objec
         _warn("a queue", "auto_delete")
 
 
-def _warn(place: str, name: object) -> None:
+def _warn(source: str, name: object) -> None:
     advice = ADVICE.get(str(name), "remove it")
     warn_once(
-        "a setting has no effect with distlog name=%r of=%r advice=%r", str(name), place, advice
+        "a setting has no effect with distlog name=%r of=%r advice=%r", str(name), source, advice
     )

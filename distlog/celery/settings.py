@@ -74,10 +74,10 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
         given = (url[name] for url in urls if url.get(name))
         return next(given, getattr(connection, name))
 
-    places = [(url["hostname"], url["port"]) for url in urls]
-    places = places or [(connection.hostname, connection.port)]
+    endpoints = [(url["hostname"], url["port"]) for url in urls]
+    endpoints = endpoints or [(connection.hostname, connection.port)]
     client = ClientSettings(
-        addresses=tuple(_address(host, port) for host, port in places),
+        addresses=tuple(_address(host, port) for host, port in endpoints),
         timeout_s=options.timeout_s,
         tls=_tls_files(part("ssl")),
         user=part("userid") or "",

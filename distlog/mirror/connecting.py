@@ -265,8 +265,8 @@ class ConnectionLog:
 def _bootstrap_servers(text: str) -> str:
     """Return the addresses in a text, without schemes such as SASL_SSL://."""
     addresses = []
-    for word in re.split(r"[,\s]+", text.strip(", \t\r\n")):
-        match = ADDRESS.fullmatch(word)
+    for entry in re.split(r"[,\s]+", text.strip(", \t\r\n")):
+        match = ADDRESS.fullmatch(entry)
         if not match or (match[2] and not 0 < int(match[2]) <= PORT_MAX):
             # Do not quote the text: it may be a URL with a password.
             problem = f"must be HOST:PORT, or several with commas; a login belongs in {CONFIG_FLAG}"

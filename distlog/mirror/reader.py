@@ -115,7 +115,7 @@ class SourceReader:
         packers = self._packers.setdefault(topic, {})
         for number, point in points.items():
             packers[number] = PartitionPacker(TopicPartition(topic, number), point)
-        self._consumer.incremental_assign([packers[number].place() for number in points])
+        self._consumer.incremental_assign([packers[number].resume_position() for number in points])
 
     async def watch(self, topic: str, points: Mapping[int, ResumePoint]) -> None:
         """Confirm each read of an assigned topic by its last record, because it has no id."""
@@ -205,15 +205,15 @@ class SourceReader:
         """
         self._has_connected = False
         self._reads_since_rewind = 0
-        places = []
+        positions = []
         for topic, packers in self._packers.items():
             for number, packer in packers.items():
-                places.append(packer.place())
+                positions.append(packer.resume_position())
                 if packer.last:
                     self._doubts[TopicPartition(topic, number)] = packer.last
-        if places:
-            self._consumer.incremental_unassign(places)
-            self._consumer.incremental_assign(places)
+        if positions:
+            self._consumer.incremental_unassign(positions)
+            self._consumer.incremental_assign(positions)
 
     def _consume(self, errors: TopicErrors) -> list[Any]:
         try:
@@ -283,8 +283,8 @@ class PartitionPacker:
         # Whether a new record or the source's end has arrived since the last `pack`.
         self.has_pending = False
 
-    def place(self) -> kafka.TopicPartition:
-        """Return where the consumer must go on."""
+    def resume_position(self) -> kafka.TopicPartition:
+        """Return the partition with the offset at which the consumer must continue."""
         offset = self._awaited.offset if self._awaited else self._next_offset
         return kafka.TopicPartition(*self._partition, offset)
 

@@ -1,6 +1,6 @@
 """Runs `--source-token-command`, and shares its token among the clients of the source.
 
-The command's words and output may hold secrets, so no error quotes them.
+The command's arguments and output may hold secrets, so no error quotes them.
 """
 
 from __future__ import annotations
@@ -93,14 +93,14 @@ class TokenCommand:
         raise ConfigurationInvalid(COMMAND_FLAG, problem)
 
 
-def _output_of(words: list[str], timeout_s: float) -> tuple[int | None, bytes]:
+def _output_of(arguments: list[str], timeout_s: float) -> tuple[int | None, bytes]:
     """Return a program's exit status and output.  The status is None if it printed too much."""
     deadline_s = time.monotonic() + timeout_s
     output = b""
     with (
         selectors.DefaultSelector() as selector,
         subprocess.Popen(
-            words,
+            arguments,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

@@ -91,8 +91,8 @@ class Witnesses:
 
     def _fetch(self, asked: dict[TopicPartition, Fingerprint], compacts: Compacts) -> TopicErrors:
         errors: TopicErrors = {}
-        places = [kafka.TopicPartition(*each, asked[each].offset) for each in asked]
-        self._consumer.incremental_assign(places)
+        positions = [kafka.TopicPartition(*each, asked[each].offset) for each in asked]
+        self._consumer.incremental_assign(positions)
         for _ in range(len(asked) + STRAY_COUNT_MAX):
             message = self._consumer.poll(TIMEOUT_S) if asked else None
             if message is None:

@@ -34,8 +34,8 @@ EXTRA_TOPICS = "extra topics"
 KINDS = ("direct", "topic", "fanout")
 # How often an idle program looks for its rows.  This needs no call unless a row is missing.
 WATCH_INTERVAL_S = 1.0
-# The index of bindings knows at most this many words of a pattern.
-INDEXED_WORD_COUNT = 8
+# The index of bindings knows at most this many of a pattern's dot-separated parts.
+INDEXED_PART_COUNT = 8
 
 Row = tuple[str, ...]
 
@@ -171,8 +171,8 @@ class Bindings:
         if kind == "fanout":
             rows = self._rows("exchange", exchange)
         else:
-            words = routing_key.split(".")[:INDEXED_WORD_COUNT]
-            beginnings = (words[:count] for count in range(len(words) + 1))
+            key_parts = routing_key.split(".")[:INDEXED_PART_COUNT]
+            beginnings = (key_parts[:count] for count in range(len(key_parts) + 1))
             rows = [row for each in beginnings for row in self._rows("words", exchange, *each)]
         return {queue for _, _, pattern, queue in rows if matches(kind, pattern, routing_key)}
 
@@ -194,9 +194,9 @@ def _headings(row: Row) -> Iterator[Row]:
         case ("binding", exchange, pattern, queue):
             yield "exchange", exchange
             yield "queue", queue
-            # Each routing key that matches the pattern begins with these words.
-            words = pattern.split(".")[:INDEXED_WORD_COUNT]
-            yield "words", exchange, *takewhile(lambda word: word not in ("*", "#"), words)
+            # Each routing key that matches the pattern begins with these parts.
+            pattern_parts = pattern.split(".")[:INDEXED_PART_COUNT]
+            yield "words", exchange, *takewhile(lambda part: part not in ("*", "#"), pattern_parts)
         case ("topic", queue, _):
             yield "topics", queue
 
@@ -217,12 +217,14 @@ def matches(kind: str, pattern: str, routing_key: str) -> bool:
     """
     if kind != "topic":
         return kind == "fanout" or pattern == routing_key
-    words = routing_key.split(".") if routing_key else []
+    key_parts = routing_key.split(".") if routing_key else []
     # The numbers of words that the pattern so far can cover.
     covered = {0}
     for part in pattern.split(".") if pattern else ():
         if part == "#" and covered:
-            covered = set(range(min(covered), len(words) + 1))
+            covered = set(range(min(covered), len(key_parts) + 1))
         else:
-            covered = {at + 1 for at in covered if at < len(words) and part in ("*", words[at])}
-    return len(words) in covered
+            covered = {
+                at + 1 for at in covered if at < len(key_parts) and part in ("*", key_parts[at])
+            }
+    return len(key_parts) in covered
