@@ -65,7 +65,7 @@ def _cause_of(reason: str, metadata: Mapping[str, str]) -> str | None:
 
 def lacks_block_form(field: str, problem: str) -> bool:
     """Tell whether an InvalidRequest comes from a leader that stores no nulls or no times."""
-    return field == "block" and any(words in problem for words in BLOCK_REFUSALS)
+    return field == "block" and any(refusal in problem for refusal in BLOCK_REFUSALS)
 
 
 def lacks_links(problem: str) -> bool:

@@ -83,22 +83,22 @@ def _positive_hashes(keys: Sequence[bytes], size: int) -> tuple[int, ...]:
     import, and releases the GIL at each step.
     """
     padding = bytes(-size % 8)
-    word_pairs = memoryview(padding.join(keys) + padding).cast("Q")
-    pair_count = len(word_pairs) // len(keys)
+    block_pairs = memoryview(padding.join(keys) + padding).cast("Q")
+    pair_count = len(block_pairs) // len(keys)
     ones = int.from_bytes((1).to_bytes(8, "little") * len(keys), "little")
     mask = MASK * ones
     numbers = (SEED ^ size) * ones
     pairs = 0
     for start in range(0, size, 4):
         if start % 8 == 0:
-            pairs = int.from_bytes(word_pairs[start // 8 :: pair_count], "little")
-            words = pairs & mask
+            pairs = int.from_bytes(block_pairs[start // 8 :: pair_count], "little")
+            blocks = pairs & mask
         else:
-            words = pairs >> 32 & mask
+            blocks = pairs >> 32 & mask
         if start + 4 > size:
-            numbers = (numbers ^ words) * MULTIPLIER & mask
+            numbers = (numbers ^ blocks) * MULTIPLIER & mask
         else:
-            mixed = words * MULTIPLIER & mask
+            mixed = blocks * MULTIPLIER & mask
             mixed = (mixed ^ mixed >> 24) & mask
             numbers = (numbers * MULTIPLIER ^ mixed * MULTIPLIER) & mask
     numbers = ((numbers ^ numbers >> 13) & mask) * MULTIPLIER & mask
@@ -111,8 +111,8 @@ def murmur2(data: bytes) -> int:
     size = len(data)
     number = SEED ^ size
     whole = size & ~3
-    for word in struct.unpack_from(f"<{size >> 2}I", data):
-        mixed = word * MULTIPLIER & MASK
+    for block in struct.unpack_from(f"<{size >> 2}I", data):
+        mixed = block * MULTIPLIER & MASK
         number = (number * MULTIPLIER ^ (mixed ^ mixed >> 24) * MULTIPLIER) & MASK
     if whole < size:
         number = (number ^ int.from_bytes(data[whole:], "little")) * MULTIPLIER & MASK

@@ -69,7 +69,7 @@ class ColumnReader:
         self._data = data
         # The *word* at each position: the eight bytes from there on, as one number.  It is
         # little-endian, like the groups of a varint.
-        self._words = np.ndarray(len(data) - 7, dtype="<u8", buffer=data, strides=(1,))
+        self._uint64s = np.ndarray(len(data) - 7, dtype="<u8", buffer=data, strides=(1,))
 
     def read(self, position: int, count: int, index: int = 0, *, offset_count: int = 0) -> Columns:
         """Read `count` records, 1 or more, from `position` on.
@@ -85,7 +85,7 @@ class ColumnReader:
             sizes, at = self._varints(starts)
             ends = at + sizes
             _require(int(sizes.min()) >= 0 and bool((starts[1:] == ends[:-1]).all()))
-            _require(int((self._words_at(at) & 0xFF).max()) <= ATTRIBUTES_MAX)
+            _require(int((self._uint64s_at(at) & 0xFF).max()) <= ATTRIBUTES_MAX)
             deltas, at = self._varints(at + 1, TIME_GROUPS)
             offsets, at = self._varints(at)
             offsets_end = offset_count or index + count
@@ -120,12 +120,12 @@ class ColumnReader:
         """Return the bytes of each row, None where the size is -1."""
         ends = starts + np.maximum(sizes, 0)
         data = self._data
-        places = zip(starts.tolist(), ends.tolist(), strict=True)
+        bounds = zip(starts.tolist(), ends.tolist(), strict=True)
         found: list[bytes | None]
         if isinstance(data, bytes):
-            found = [data[start:end] for start, end in places]
+            found = [data[start:end] for start, end in bounds]
         else:
-            found = [bytes(data[start:end]) for start, end in places]
+            found = [bytes(data[start:end]) for start, end in bounds]
         for row in np.flatnonzero(sizes < 0).tolist():
             found[row] = None
         return found
@@ -148,14 +148,14 @@ class ColumnReader:
             else:
                 mask = _byte_masks()[5]
             guess_end = position + distance * min(guess_count, count - done)
-            words = self._words[position:guess_end:distance]
-            if not len(words):
+            uint64s = self._uint64s[position:guess_end:distance]
+            if not len(uint64s):
                 # The last record is shorter than a word.
                 starts[done:], position = walk(self._data, position, count - done)
                 break
-            differs = ((words ^ words[0]) & mask).astype(bool)
+            differs = ((uint64s ^ uint64s[0]) & mask).astype(bool)
             # The first word never differs, so `argmax` returns 0 only if all are equal.
-            equal_count = int(differs.argmax()) or len(words)
+            equal_count = int(differs.argmax()) or len(uint64s)
             starts[done : done + equal_count] = position + distance * np.arange(equal_count)
             done = done + equal_count
             position = position + distance * equal_count
@@ -170,33 +170,33 @@ class ColumnReader:
                 walk_count = 2 * walk_count
         return starts, position
 
-    def _words_at(self, at: Numbers) -> npt.NDArray[np.uint64]:
+    def _uint64s_at(self, at: Numbers) -> npt.NDArray[np.uint64]:
         """Return the word at each position, padded with zeros at the end of the data.
 
         Raises IndexError for positions beyond the data.
         """
-        last = len(self._words) - 1
+        last = len(self._uint64s) - 1
         if int(at.max(initial=0)) <= last:
-            return self._words[at]
+            return self._uint64s[at]
         missing = np.maximum(at - last, 0)
         if int(missing.max()) > 7:
             raise IndexError
-        words: npt.NDArray[np.uint64] = self._words[np.minimum(at, last)]
-        return words >> (8 * missing).astype(np.uint64)
+        uint64s: npt.NDArray[np.uint64] = self._uint64s[np.minimum(at, last)]
+        return uint64s >> (8 * missing).astype(np.uint64)
 
     def _varints(self, at: Numbers, groups: int = SIZE_GROUPS) -> tuple[Numbers, Numbers]:
         """Return the number at each position, and where it ends."""
-        words = self._words_at(at)
-        numbers = words & 0x7F
+        uint64s = self._uint64s_at(at)
+        numbers = uint64s & 0x7F
         ends = at + 1
         # 1 where another group of 7 bits follows.
-        more = words >> 7 & 1
+        more = uint64s >> 7 & 1
         for group in range(1, groups):
             if not more.any():
                 break
-            numbers |= (words >> group & (0x7F << 7 * group)) * more
+            numbers |= (uint64s >> group & (0x7F << 7 * group)) * more
             ends += more.view(np.int64)
-            more &= words >> (8 * group + 7)
+            more &= uint64s >> (8 * group + 7)
         _require(not more.any() and (groups > SIZE_GROUPS or int(numbers.max()) < 1 << 32))
         return (numbers >> 1).view(np.int64) ^ -(numbers & 1).view(np.int64), ends
 
@@ -223,16 +223,17 @@ class ColumnReader:
             ends[rows] = starts[slot] + np.maximum(sizes[slot], 0)
             number += 1
             rows = rows[field_counts[rows] > number]
-        places: list[int] = []
+        walked_slots: list[int] = []
         walked: list[int] = []
         for row, slot, count in zip(
             rows.tolist(), slots[rows].tolist(), field_counts[rows].tolist(), strict=True
         ):
             fields, ends[row] = walk(self._data, int(ends[row]), count - number)
-            places += range(slot + number, slot + count)
+            walked_slots += range(slot + number, slot + count)
             walked += fields
-        if places:
-            sizes[places], starts[places] = self._varints(np.array(walked, dtype=np.int64))
+        if walked_slots:
+            positions = np.array(walked, dtype=np.int64)
+            sizes[walked_slots], starts[walked_slots] = self._varints(positions)
         _require(int(sizes.min()) >= -1 and int(sizes[::2].min()) >= 0)
         _require(self._are_texts(starts[::2], sizes[::2]))
         return starts, sizes, ends
@@ -241,7 +242,7 @@ class ColumnReader:
         """Tell whether the bytes of each row are UTF-8."""
         # Nearly all names are short and have no high bit.
         high_bits = _high_bits()[np.minimum(sizes, 8)]
-        is_plain = (sizes <= 8) & (self._words_at(starts) & high_bits == 0)
+        is_plain = (sizes <= 8) & (self._uint64s_at(starts) & high_bits == 0)
         others = np.flatnonzero(~is_plain)
         texts = set(self.slices(starts[others], sizes[others]))
         return all(map(_is_text, texts))

@@ -69,9 +69,9 @@ def encode_values(values: Sequence[bytes]) -> bytes:
     at += offset_sizes
     heads[at] = NULL[0]
     _put_varints(heads, at + 1, sizes, value_size_sizes)
-    places = map(slice, (ends - head_sizes).tolist(), ends.tolist())
+    head_slices = map(slice, (ends - head_sizes).tolist(), ends.tolist())
     parts = [b"\0"] * (2 * count + 1)
-    parts[:-1:2] = map(heads.tobytes().__getitem__, places)
+    parts[:-1:2] = map(heads.tobytes().__getitem__, head_slices)
     parts[1::2] = values
     # There is no record before the first.
     parts[0] = parts[0][1:]

@@ -96,7 +96,7 @@ class SparseBatches:
             # An empty batch takes one record of any size.
             end = max(end, first if self._offsets else first + 1)
             end = min(end, bisect_left(offsets, self.next_offset + OFFSET_COUNT_MAX))
-            end = first + self._near_count(times[first:end])
+            end = first + self._count_within_time_range(times[first:end])
             if end > first:
                 self._offsets += offsets[first:end]
                 self._times += times[first:end]
@@ -140,7 +140,7 @@ class SparseBatches:
             offset_count=offset_count,
         )
 
-    def _near_count(self, times: Sequence[int]) -> int:
+    def _count_within_time_range(self, times: Sequence[int]) -> int:
         """Return how many of these times, from the first on, the next batch can hold."""
         if not times:
             return 0
@@ -150,7 +150,7 @@ class SparseBatches:
         distinct = set(times)
         if min(distinct) in near and max(distinct) in near:
             return len(times)
-        return next(place for place, time in enumerate(times) if time not in near)
+        return next(index for index, time in enumerate(times) if time not in near)
 
     def flush(self) -> Iterator[bytes]:
         """Yield the collected records as a batch, if there are any."""

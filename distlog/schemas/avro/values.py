@@ -118,13 +118,13 @@ class Preparation:
         converted = {}
         inner = schema["items" if kind == "array" else "values"]
         elements = enumerate(value) if kind == "array" else value.items()
-        for place, each in elements:
+        for key, each in elements:
             try:
                 if kind == "map":
-                    self.convert(place, "string", depth)
-                converted[place] = self.convert(each, inner, depth + 1)
+                    self.convert(key, "string", depth)
+                converted[key] = self.convert(each, inner, depth + 1)
             except _Mismatch as mismatch:
-                mismatch.path = f"[{place!r}]{mismatch.path}"
+                mismatch.path = f"[{key!r}]{mismatch.path}"
                 raise
         return converted if kind == "map" else list(converted.values())
 
@@ -299,8 +299,8 @@ class Preparation:
                     raise _Mismatch(f"the number is out of the range of {kind}")
                 return int(value)
         elif kind in ("float", "double"):
-            is_word = isinstance(value, str) and value in NOT_FINITE
-            if is_word or isinstance(value, float | Real | Decimal):
+            is_not_finite = isinstance(value, str) and value in NOT_FINITE
+            if is_not_finite or isinstance(value, float | Real | Decimal):
                 return self._float(value, kind)
         elif kind in ("bytes", "fixed"):
             return self._bytes(value, schema)
