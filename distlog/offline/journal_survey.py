@@ -162,13 +162,13 @@ class JournalSurvey:
             indexes = rows["raft_index"]
             wrong = indexes > last_applied
             known = np.flatnonzero((indexes >= first) & (indexes < first + len(terms)))
-            places = (indexes[known] - np.uint64(first)).astype(np.intp)
+            term_indexes = (indexes[known] - np.uint64(first)).astype(np.intp)
             row_terms = rows["term"][known]
             if has_entry_terms:
-                wrong[known] |= row_terms != terms[places]
+                wrong[known] |= row_terms != terms[term_indexes]
             else:
                 # The input of compaction cannot be newer than the entry with its output.
-                wrong[known] |= row_terms > terms[places]
+                wrong[known] |= row_terms > terms[term_indexes]
             return np.flatnonzero(wrong)
 
         return wrong_rows
@@ -343,7 +343,7 @@ def operation_json(path: str, operation: Operation) -> dict[str, Any]:
 
 def command_json(command: Command) -> dict[str, Any]:
     """Return the fields of a command, with the count and size of its records in their place."""
-    fields: dict[str, Any] = {"command": words_of(command)}
+    fields: dict[str, Any] = {"command": command_name(command)}
     if isinstance(command, Atomic):
         parts = [command_json(part) for part in command.parts]
         return fields | {"parts": parts, "previous_offsets": command.previous_offsets}
@@ -376,7 +376,7 @@ def command_json(command: Command) -> dict[str, Any]:
     return fields
 
 
-def words_of(command: Command) -> str:
+def command_name(command: Command) -> str:
     """Return the name of a command in words: `create topic`."""
     name = kind_of(command).shown_as or type(command).__name__
     return "".join(f" {each.lower()}" if each.isupper() else each for each in name).strip()
@@ -425,10 +425,10 @@ def _command_text(command: Command) -> str:
     if isinstance(command, Atomic):
         return f"atomic ({'; '.join(map(_command_text, command.parts))})"
     if as_text := kind_of(command).as_text:
-        return f"{words_of(command)} ({as_text(command)})"
+        return f"{command_name(command)} ({as_text(command)})"
     if isinstance(command, msgspec.Struct):
         named = [f"{name} {value}" for name, value in _named_fields(command).items()]
-        return f"{words_of(command)} ({', '.join(named)})"
+        return f"{command_name(command)} ({', '.join(named)})"
     assert dataclasses.is_dataclass(command)
     values = [(each, getattr(command, each.name)) for each in dataclasses.fields(command)]
     parts = [
@@ -436,7 +436,7 @@ def _command_text(command: Command) -> str:
         for each, value in values
         if value != each.default and not dataclasses.is_dataclass(value)
     ]
-    return f"{words_of(command)} ({', '.join(parts)})"
+    return f"{command_name(command)} ({', '.join(parts)})"
 
 
 def _named_fields(value: msgspec.Struct) -> dict[str, Any]:

@@ -74,7 +74,7 @@ def logs_and_placement(disk: Disk, path: str) -> tuple[list[KeptLog], dict[Topic
     names = {each: name for each, (name, _) in partition_names(image, journal).items()}
     partition_ids = image.partition_ids() if image else {}
     hidden = {each.log_id: each for each in image.hidden_logs} if image else {}
-    places = []
+    sortable = []
     for entry in filter(LOG_NAME.fullmatch, disk.list_directory(topics_path)):
         log_id = int(entry)
         if log_id in hidden and hidden[log_id].role is Role.CLEANING:
@@ -86,10 +86,10 @@ def logs_and_placement(disk: Disk, path: str) -> tuple[list[KeptLog], dict[Topic
         marks = MarkFile.open(disk, log_path)
         start_offset = marks.mark.start_offset if marks and marks.mark else 0
         log = KeptLog(log_path, log_id, names.get(partition_id), start_offset)
-        places.append((partition_id, not is_clean, log))
+        sortable.append((partition_id, not is_clean, log))
     ownership = journal.ownership(image)
     placement = {name: ownership.shard_of(partition_id) for partition_id, name in names.items()}
-    return [log for _, _, log in sorted(places)], placement
+    return [log for _, _, log in sorted(sortable)], placement
 
 
 def checkpointed_shard(disk: Disk, path: str) -> int | None:

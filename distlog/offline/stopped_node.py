@@ -172,7 +172,7 @@ def survey_directory(
             raise DataDirectoryUnusable(path, IS_JOURNAL_DIRECTORY)
         log = survey_log(disk, path, deep=deep, progress=progress)
         directory_survey = DirectorySurvey(path, partitions=[PartitionSurvey(None, None, log)])
-        _note_strangers(disk, directory_survey, path, LOG_FILES)
+        _note_unknown_files(disk, directory_survey, path, LOG_FILES)
         return directory_survey
     try:
         directory = DataDirectory.open_offline(disk, path)
@@ -219,14 +219,14 @@ def _require_unlocked(disk: Disk, path: str) -> None:
 
 
 def _check_names(disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory) -> None:
-    _note_strangers(disk, directory_survey, directory.path, DIRECTORY_NAMES)
+    _note_unknown_files(disk, directory_survey, directory.path, DIRECTORY_NAMES)
     groups_path = directory.group_path.rpartition("/")[0]
-    _note_strangers(disk, directory_survey, groups_path, re.compile("0"))
-    _note_strangers(disk, directory_survey, directory.group_path, GROUP_NAMES)
-    _note_strangers(disk, directory_survey, directory.topics_path, LOG_NAME)
+    _note_unknown_files(disk, directory_survey, groups_path, re.compile("0"))
+    _note_unknown_files(disk, directory_survey, directory.group_path, GROUP_NAMES)
+    _note_unknown_files(disk, directory_survey, directory.topics_path, LOG_NAME)
 
 
-def _note_strangers(
+def _note_unknown_files(
     disk: Disk, directory_survey: DirectorySurvey, path: str, known: re.Pattern[str]
 ) -> None:
     """Report names that do not belong in a directory."""
@@ -236,10 +236,10 @@ def _note_strangers(
         if known.fullmatch(name):
             continue
         if TEMPORARY_NAMES.fullmatch(name):
-            said = "is left over from an interrupted write: you can remove it"
+            remark = "is left over from an interrupted write: you can remove it"
         else:
-            said = "is unknown to distlog: left alone"
-        directory_survey.notes.append(f"{path}/{name} {said}")
+            remark = "is unknown to distlog: left alone"
+        directory_survey.notes.append(f"{path}/{name} {remark}")
 
 
 # --- The parts of a data directory ----------------------------------------------------------------
@@ -384,7 +384,7 @@ def _check_partitions(
         )
     archives = _archives(directory_survey, directory)
     checked = 0
-    places = {partition_id: place for place, partition_id in enumerate(names)}
+    ranks = {partition_id: rank for rank, partition_id in enumerate(names)}
     partition_ids = {partition_id: partition_id for partition_id in names}
     partition_ids |= checkpoint.partition_ids() if checkpoint else {}
     for log_id in sorted(on_disk):
@@ -395,7 +395,7 @@ def _check_partitions(
                 hidden[log_id] = Role.CLEAN
     # Hidden logs come before their partition's own log, which has the later offsets.
     known = [*hidden, *(each for each in partition_ids if each not in hidden)]
-    known.sort(key=lambda each: places[partition_ids[each]])
+    known.sort(key=lambda each: ranks[partition_ids[each]])
     for log_id in [*known, *sorted(on_disk.difference(known))]:
         path = directory.partition_path(log_id)
         mark = marks.get(log_id)
@@ -421,7 +421,7 @@ def _check_partitions(
             name, shown_id, log, count, role, gap_count, archive, log_id, row
         )
         directory_survey.partitions.append(partition)
-        _note_strangers(disk, directory_survey, path, LOG_FILES)
+        _note_unknown_files(disk, directory_survey, path, LOG_FILES)
         if mark is None and checkpoint is not None:
             directory_survey.notes.append(_unknown(path, partition))
 

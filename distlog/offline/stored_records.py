@@ -74,7 +74,7 @@ class ShownRecord:
     """One decoded record."""
 
     offset: int
-    # The file, and the place of the frame with its prefix.
+    # The file, and the position of the frame with its prefix.
     # The frame of a Kafka batch holds several records.
     path: str
     position: int
@@ -122,11 +122,11 @@ def batches_of(disk: Disk, log: LogSurvey, first: int, end: int) -> Iterator[Sho
 def _shown(segment_base_offset: int, run: Run, first: int, end: int) -> Iterator[ShownBatch]:
     rows = run.rows
     inside = (rows["base_offset"] + rows["record_count"] > first) & (rows["base_offset"] < end)
-    for place in np.flatnonzero(inside).tolist():
-        row = rows[place]
+    for index in np.flatnonzero(inside).tolist():
+        row = rows[index]
         yield ShownBatch(
             segment_base_offset,
-            run.number + place,
+            run.number + index,
             int(row["base_offset"]),
             int(row["record_count"]),
             int(row["position"]),
@@ -154,7 +154,7 @@ def _with_kafka_batches(disk: Disk, directory: str, batch: ShownBatch) -> ShownB
 def record_of(disk: Disk, log: LogSurvey, offset: int) -> ShownRecord:
     """Return one record with the bytes that the file has now.
 
-    Raises OffsetOutOfRange, OffsetInGap, and CorruptBatch if the place of the record is unknown.
+    Raises OffsetOutOfRange, OffsetInGap, and CorruptBatch if the position of the record is unknown.
     """
     if not log.start_offset <= offset < log.next_offset:
         raise OffsetOutOfRange(offset, log.start_offset, log.next_offset)
@@ -420,8 +420,8 @@ def producer_of(row: bytes) -> ShownProducer:
     partition_ids = struct.unpack_from(f"<{partition_count}Q", row, HEAD.size)
     start = HEAD.size + U64.size * partition_count
     windows = []
-    for place, partition_id in enumerate(partition_ids):
-        next_sequence, *slots = WINDOW.unpack_from(row, start + WINDOW.size * place)
+    for index, partition_id in enumerate(partition_ids):
+        next_sequence, *slots = WINDOW.unpack_from(row, start + WINDOW.size * index)
         first = max(0, next_sequence - WINDOW_SEQUENCE_COUNT)
         offsets = {
             each: slots[each % WINDOW_SEQUENCE_COUNT] for each in range(first, next_sequence)

@@ -89,8 +89,8 @@ class Cluster:
         # By node name and purpose.  A socket that is bound but does not listen reserves its port:
         # the system gives it to nobody else, but the node can still use it.
         self._ports = {(name, use): _bound() for name in self.names for use in uses}
-        self._places = {key: port.getsockname() for key, port in self._ports.items()}
-        if not _can_share(self._places["n1", "listen"]):
+        self._bound_addresses = {key: port.getsockname() for key, port in self._ports.items()}
+        if not _can_share(self._bound_addresses["n1", "listen"]):
             # On macOS a reserved port would keep the node out too, so release the ports.
             for port in self._ports.values():
                 port.close()
@@ -494,8 +494,8 @@ class Cluster:
         groups: dict[tuple[int, int | None], list[str]] = {}
         for name in self.names:
             if not self._fault_of(name):
-                place = (self._shard_of(name), self._sides.get(name))
-                groups.setdefault(place, []).append(self.address_of(name))
+                shard_and_side = (self._shard_of(name), self._sides.get(name))
+                groups.setdefault(shard_and_side, []).append(self.address_of(name))
         with_followers = [each for each in groups.values() if len(each) > 1]
         if not with_followers:
             return
@@ -590,8 +590,8 @@ class Cluster:
     def _start_relays(self) -> None:
         ports = {}
         for name in self.names:
-            _, relay_port = self._places[name, RELAY]
-            _, peer_port = self._places[name, "peer_listen"]
+            _, relay_port = self._bound_addresses[name, RELAY]
+            _, peer_port = self._bound_addresses[name, "peer_listen"]
             ports[name] = (relay_port, peer_port)
         self._supervisor.request({"relay": ports})
 
@@ -652,7 +652,7 @@ class Cluster:
         return ",".join(self._address(name, use) for name in self.names)
 
     def _address(self, name: str, use: str) -> str:
-        host, port = self._places[name, use]
+        host, port = self._bound_addresses[name, use]
         return f"{host}:{port}"
 
     def _peer_address(self, name: str) -> str:
@@ -763,12 +763,12 @@ def _bound() -> socket.socket:
     return found
 
 
-def _can_share(place: tuple[str, int]) -> bool:
+def _can_share(address: tuple[str, int]) -> bool:
     """Tell whether a node can bind the address of a socket from `_bound`."""
     with socket.socket() as second:
         second.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            second.bind(place)
+            second.bind(address)
         except OSError:
             return False
     return True

@@ -153,8 +153,10 @@ class Supervisor:
                 return self._answer_to(request_id)
             except OSError as error:
                 output = posix.pread(self._output.fileno(), LOG_SIZE_SHOWN, 0)
-                said = output.decode("utf-8", "replace")
-                raise NodeNotReady("the process that starts nodes", str(error), said) from None
+                output_text = output.decode("utf-8", "replace")
+                raise NodeNotReady(
+                    "the process that starts nodes", str(error), output_text
+                ) from None
 
     def _request_with_pipe(self, request: Mapping[str, Any]) -> int:
         """Send a request that starts a fork; return the pipe on which the fork reports."""

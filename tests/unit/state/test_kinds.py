@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.offline.journal_survey import operation_json, operation_line, words_of
+from distlog.offline.journal_survey import command_name, operation_json, operation_line
 from distlog.records.block import Block
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import Permission, RoleMembership
@@ -277,7 +277,7 @@ def test_inspect_lists_every_variant() -> None:
         **fields | {"kind": OperationKind.ENTRY, "payload": encode_entry(commands, 0)}
     )
     shown = json.loads(json.dumps(operation_json("journal", operation)))["commands"]
-    assert [each["command"] for each in shown] == list(map(words_of, commands))
+    assert [each["command"] for each in shown] == list(map(command_name, commands))
     assert "set user (jane)" in operation_line(operation)
     assert "stored_key" not in str(shown)
 
