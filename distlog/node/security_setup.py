@@ -127,7 +127,7 @@ def make_authorization(
         size_max=config.audit_size_max,
         count_max=config.audit_count_max,
     )
-    lines.check_place()
+    lines.check_writable()
     is_encrypted = config.tls_cert is not None
     client_addresses = (config.listen, config.console_listen, *config.kafka_listen)
     authorization = Authorization(
@@ -165,7 +165,7 @@ def make_tokens(config: ServeConfig) -> Tokens | None:
     Raises ConfigurationInvalid for an invalid file.
     """
     issuer = config.oidc_issuer
-    place = config.oidc_keys
+    keys_location = config.oidc_keys
     clock = SystemClock()
     if issuer is None or config.oidc_audience is None:
         return None
@@ -173,10 +173,10 @@ def make_tokens(config: ServeConfig) -> Tokens | None:
     from distlog.security.issuer_keys import IssuerKeys, file_source, url_source
     from distlog.security.tokens import Tokens, TokenSettings
 
-    if place is None or "://" in place:
-        source = url_source(issuer, place, config.oidc_ca, clock, config.oidc_token_file)
+    if keys_location is None or "://" in keys_location:
+        source = url_source(issuer, keys_location, config.oidc_ca, clock, config.oidc_token_file)
     else:
-        source = file_source(DiskFileReader(), place)
+        source = file_source(DiskFileReader(), keys_location)
     settings = TokenSettings(
         issuer=issuer,
         audience=config.oidc_audience,

@@ -33,7 +33,7 @@ TLS_RECORD_SIZE_MAX = 1 << 14
 # The log reports at most one failed handshake in this time.
 LOG_INTERVAL_S = 5.0
 OLD_TLS = "old_tls", "the other end does not support TLS 1.3 (for Kafka clients, 1.2 is enough)"
-# Errors of OpenSSL, each with a word for the metric and an explanation.  None quotes the other end.
+# Errors of OpenSSL, each with a metric label and an explanation.  None quotes the other end.
 REASONS = {
     "WRONG_VERSION_NUMBER": ("no_tls", "the other end does not speak TLS"),
     "HTTP_REQUEST": ("no_tls", "the other end speaks HTTP, not TLS"),
@@ -70,7 +70,7 @@ LATE = "late"
 PUSHED_OUT = "pushed_out"
 # Any other error of OpenSSL.
 OTHER = "other"
-FAILURES = (*dict.fromkeys(word for word, _ in REASONS.values()), CLOSED, LATE, PUSHED_OUT, OTHER)
+FAILURES = (*dict.fromkeys(label for label, _ in REASONS.values()), CLOSED, LATE, PUSHED_OUT, OTHER)
 # The text of the error that asyncio and uvloop raise for a timeout.  The error's class does not
 # identify a timeout, because other errors share it.
 HANDSHAKE_TIMEOUT = "SSL handshake is taking longer than"
@@ -405,11 +405,11 @@ def problem_of(error: OSError) -> str:
 
 
 def failure_of(error: OSError) -> tuple[str, str]:
-    """Return why a handshake failed: a word for the metric, and a description."""
+    """Return why a handshake failed: a label for the metric, and a description."""
     reason = getattr(error, "reason", None)
     if isinstance(error, ssl.SSLCertVerificationError):
-        word, problem = REASONS["CERTIFICATE_VERIFY_FAILED"]
-        return word, f"{problem}: {error.verify_message}"
+        label, problem = REASONS["CERTIFICATE_VERIFY_FAILED"]
+        return label, f"{problem}: {error.verify_message}"
     if isinstance(reason, str):
         return REASONS.get(reason, (OTHER, reason.lower().replace("_", " ")))
     if isinstance(error, TimeoutError) or HANDSHAKE_TIMEOUT in str(error):

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from distlog.errors import InvalidRequest
-from distlog.security.subject import TOKEN_GROUP, WORDS, is_subject
+from distlog.security.subject import SUBJECT_RULE, TOKEN_GROUP, is_subject
 
 RULE_COUNT_MAX = 1000
 # How many levels of roles are allowed.  Casbin itself follows ten.
@@ -149,10 +149,10 @@ def rule_of(row: Iterable[str]) -> Rule:
 def problem_of(rule: Rule) -> str:
     """Return what is wrong with a rule by itself, "" if nothing is."""
     if not is_subject(rule.subject):
-        return f"a subject must be {WORDS}"
+        return f"a subject must be {SUBJECT_RULE}"
     if isinstance(rule, RoleMembership):
         if not is_subject(rule.role):
-            return f"a role must be {WORDS}"
+            return f"a role must be {SUBJECT_RULE}"
         if ANY in (rule.subject, rule.role):
             return (
                 "everybody (*) cannot be a role, or a member of one: give * the permission itself"
@@ -165,7 +165,7 @@ def problem_of(rule: Rule) -> str:
         if not is_subject(name) or ANY in name[:-1]:
             return (
                 f"a {NAMED_KINDS[kind]} must be {kind} followed by its name, or by a prefix and *: "
-                f"{WORDS}"
+                f"{SUBJECT_RULE}"
             )
         if kind == TRANSACTION and rule.action not in (Action.PRODUCE, Action.DESCRIBE, ANY):
             return f"only {Action.PRODUCE} and {Action.DESCRIBE} apply to transactional ids"

@@ -72,18 +72,18 @@ def is_heading(values: Sequence[str]) -> bool:
     )
 
 
-def _rule_values(values: Sequence[str], flag: str, place: str) -> Sequence[str]:
+def _rule_values(values: Sequence[str], flag: str, location: str) -> Sequence[str]:
     """Return the values of a rule.  Raises ConfigurationInvalid for anything else."""
     count = {"p": 4, "g": 3}.get(values[0])
     if count is None:
         problem = (
             f"{SHAPES}, but this line begins with {values[0][:40]!r}: remove it, or put # before it"
         )
-        raise ConfigurationInvalid(flag, f"{place}: {problem}")
+        raise ConfigurationInvalid(flag, f"{location}: {problem}")
     if any(values[count:]) or len(values) < count:
         given = len(values)
         if given > count:
             # Empty values at the end do not count.
             given = max(number for number, value in enumerate(values, 1) if value)
-        raise ConfigurationInvalid(flag, f"{place}: {SHAPES}, but this one has {given} values")
+        raise ConfigurationInvalid(flag, f"{location}: {SHAPES}, but this one has {given} values")
     return values[:count]

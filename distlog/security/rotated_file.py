@@ -15,7 +15,7 @@ from distlog.errors import ConfigurationInvalid
 
 MODE = 0o600
 # Errors that only an operator can correct.
-WRONG_PLACE = (
+PATH_ERRORS = (
     errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.EPERM, errno.EROFS, errno.ELOOP
 )  # fmt: skip
 
@@ -34,7 +34,7 @@ class RotatedFile:
         self._size_max = size_max
         self._count_max = count_max
 
-    def check_place(self) -> None:
+    def check_writable(self) -> None:
         """Create the file if it does not exist.
 
         Raises ConfigurationInvalid if that is impossible, but not for a full disk.
@@ -42,7 +42,7 @@ class RotatedFile:
         try:
             self.append(b"")
         except OSError as error:
-            if error.errno in WRONG_PLACE:
+            if error.errno in PATH_ERRORS:
                 problem = f"cannot write {self._path}: {error.strerror}"
                 raise ConfigurationInvalid(key="--audit-log", problem=problem) from error
 

@@ -48,7 +48,7 @@ FORBIDDEN = (
 )
 # Single blanks between words, as in "Jane Doe", so that names that look the same are equal.
 NAME = re.compile(f"[^{FORBIDDEN}]+(?: [^{FORBIDDEN}]+)*")
-WORDS = f"1 to {SUBJECT_LENGTH_MAX} printable characters, with single blanks between words"
+SUBJECT_RULE = f"1 to {SUBJECT_LENGTH_MAX} printable characters, with single blanks between words"
 
 
 def subject_of(auth_context: Mapping[str, Sequence[bytes]]) -> str:
@@ -94,6 +94,6 @@ def certificate_of(auth_context: Mapping[str, Sequence[bytes]]) -> bytes:
 def is_subject(name: str) -> bool:
     """Tell whether a name is a valid subject, which can appear in logs, rules and metrics.
 
-    `WORDS` describes the valid names.
+    `SUBJECT_RULE` describes the valid names.
     """
     return len(name) <= SUBJECT_LENGTH_MAX and NAME.fullmatch(name) is not None

@@ -20,7 +20,7 @@ from distlog.base.display import names_text
 from distlog.base.runtime import Clock
 from distlog.errors import NotAuthenticated, TokenKeyMissing
 from distlog.security.issuer_keys import ALGORITHMS, IssuerKeys, public_text
-from distlog.security.subject import TOKEN_GROUP, TOKEN_SUBJECT, WORDS, is_subject
+from distlog.security.subject import SUBJECT_RULE, TOKEN_GROUP, TOKEN_SUBJECT, is_subject
 from distlog.security.users import TokenUser
 
 # Limit of the cached tokens.  The oldest is dropped first.
@@ -184,7 +184,9 @@ class Tokens:
             raise NotAuthenticated(problem)
         subject = TOKEN_SUBJECT + names[0]
         if len(names) > 1 or not is_subject(subject):
-            problem = f"the token's {settings.subject_claim} must give one subject of {WORDS}"
+            problem = (
+                f"the token's {settings.subject_claim} must give one subject of {SUBJECT_RULE}"
+            )
             raise NotAuthenticated(problem)
         if settings.subject_claim == "email":
             _check_email(claims)

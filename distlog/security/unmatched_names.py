@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from distlog.security.policy import ANY, GROUP
-from distlog.security.subject import TOKEN_GROUP, WORDS, is_subject
+from distlog.security.subject import SUBJECT_RULE, TOKEN_GROUP, is_subject
 
 KAFKA_PRINCIPAL = "User:"
 # The name of a client without a login, in errors and in `distlog whoami`.
@@ -43,7 +43,9 @@ def quota_warnings(entities: Iterable[tuple[str, str]], roles: Collection[str]) 
         elif subject in roles:
             warnings.append(f"{subject!r} is a role, and its quota does not limit its members")
         elif subject and not is_subject(subject):
-            warnings.append(f"the quota for {subject!r} limits nobody: a subject has {WORDS}")
+            warnings.append(
+                f"the quota for {subject!r} limits nobody: a subject has {SUBJECT_RULE}"
+            )
         elif subject != KAFKA_NO_LOGIN:
             warnings += subject_warnings([subject])
         if _looks_like_pattern(client_id):

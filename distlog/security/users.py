@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from distlog.security.passwords import Credential, Mechanism, problem_of_credential
 from distlog.security.policy import ANY
-from distlog.security.subject import NO_GROUPS, WORDS, Groups, is_subject
+from distlog.security.subject import NO_GROUPS, SUBJECT_RULE, Groups, is_subject
 
 # Part of the replicated format, like all limits here.
 USER_COUNT_MAX = 10_000
@@ -71,7 +71,7 @@ def problem_of_user(user: StoredUser) -> str:
     """Return what is wrong with a user, or ""."""
     # In HTTP basic authentication, which gRPC clients use, a colon ends the name.
     if not is_subject(user.name) or user.name == ANY or ":" in user.name:
-        return f"the name of a user must be {WORDS}, without a colon, and not {ANY}"
+        return f"the name of a user must be {SUBJECT_RULE}, without a colon, and not {ANY}"
     mechanisms = {each.mechanism for each in user.credentials}
     if not mechanisms or len(mechanisms) != len(user.credentials):
         return "a user must have at least one credential, and at most one per mechanism"

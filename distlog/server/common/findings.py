@@ -216,15 +216,15 @@ class _HangUp(asyncio.Protocol):
 
 
 async def _probe(address: str, network: Network) -> str:
-    place = host_and_port(address)
-    if place is None:
+    host_port = host_and_port(address)
+    if host_port is None:
         return "it is not HOST:PORT"
     for timeout_s in (PROBE_TIMEOUT_S, SLOW_PROBE_TIMEOUT_S):
         try:
             async with asyncio.timeout(timeout_s):
-                await network.connect(_HangUp, *place)
+                await network.connect(_HangUp, *host_port)
         except TimeoutError:
-            if not is_resolving(*place):
+            if not is_resolving(*host_port):
                 return f"no answer within {timeout_s:g} s"
         except ConnectionRefusedError:
             return "the connection is refused"
@@ -480,8 +480,8 @@ def _state(status: log_pb2.StatusResponse) -> Iterator[Finding]:
 
 
 def _addresses(survey: Survey, unreachable: Mapping[str, str]) -> Iterator[Finding]:
-    peer_places = [host_and_port(each.peer_address) for each in survey.members]
-    peer_hosts = [host for host, _ in filter(None, peer_places)]
+    peer_addresses = [host_and_port(each.peer_address) for each in survey.members]
+    peer_hosts = [host for host, _ in filter(None, peer_addresses)]
     spans_machines = len({host for host in peer_hosts if not is_loopback(host)}) > 1
     for name, flag, address in survey.addresses():
         remedy = (

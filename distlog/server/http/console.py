@@ -212,7 +212,7 @@ class ConsoleApp:
         self, request: Request, method: str, held: ExitStack, is_public: bool = False
     ) -> Call:
         caller = await self._sessions.identify(request, method, is_public=is_public)
-        if not self._sessions.is_stranger(caller):
+        if not self._sessions.is_untrusted(caller):
             request.state.connection.trust()
         if trace := trace_in(request.headers):
             caller = replace(caller, trace=trace)

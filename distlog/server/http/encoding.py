@@ -29,7 +29,7 @@ async def encode_records(
     gateway: Gateway, call: Call, topic: str, records: Sequence[schemas.NewRecord]
 ) -> None:
     """Replace each key and value that is JSON by its bytes.  Raises InvalidRequest."""
-    places: list[schemas.NewData] = []
+    to_encode: list[schemas.NewData] = []
     values = []
     for number, record in enumerate(records):
         for name, data in (("key", record.key), ("value", record.value)):
@@ -38,7 +38,7 @@ async def encode_records(
             if data.schema_id is UNSET or data.text is not UNSET or data.base64 is not UNSET:
                 raise InvalidRequest("records", f"each key and value must be {FORMS}")
             field = name if len(records) == 1 else f"records[{number}].{name}"
-            places.append(data)
+            to_encode.append(data)
             values.append(NewValue(field, data.schema_id, data.message, data.json, name == "key"))
             # Remove the header with a schema id: readers would prefer it to the id in the new
             # bytes.
@@ -46,7 +46,7 @@ async def encode_records(
             record.headers = [each for each in record.headers if each.name != outdated]
     if values:
         results = await _encode(gateway, call, topic, values)
-        for data, encoded in zip(places, results, strict=True):
+        for data, encoded in zip(to_encode, results, strict=True):
             data.base64 = encoded
             data.json = UNSET
             data.schema_id = UNSET

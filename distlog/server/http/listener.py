@@ -5,9 +5,9 @@ There is no pipelining: if a request arrives before the last response is sent, t
 after that response.
 
 A connection is *trusted* once it shows a certificate, or the application trusts it.  Until then
-its client is a *stranger*.  Strangers and trusted connections have separate limits.
+it is *untrusted*.  Untrusted and trusted connections have separate limits.
 At a limit, a new connection replaces an old one of the same kind.
-So nobody can block the port, and strangers displace no client that has logged in.
+So nobody can block the port, and untrusted connections displace no client that has logged in.
 
 `HttpConnection` extends a class that is internal to uvicorn, so pyproject.toml allows only the
 versions that were tested.
@@ -47,7 +47,7 @@ class HttpLimits:
     Sizes are in bytes, times in seconds.  The defaults are those of the monitoring port.
     """
 
-    # Open connections of strangers.  Trusted connections have a limit of the same size.
+    # Open untrusted connections.  Trusted connections have a limit of the same size.
     # Beyond the limit, a new connection replaces an old one.
     connection_count_max: int = 32
     # Size of the head of a request; beyond it, the response is 431.
@@ -68,7 +68,7 @@ class HttpServer:
     def __init__(self, app: ASGIApp, limits: HttpLimits | None = None) -> None:
         self.app = app
         self.limits = limits or HttpLimits()
-        # The level hides uvicorn's warnings about bad requests: any stranger could fill the log
+        # The level hides uvicorn's warnings about bad requests: anybody could fill the log
         # with them.
         self.config = Config(
             _serve,
@@ -90,7 +90,7 @@ class HttpServer:
         # Whether only this machine can reach the port.
         self.is_loopback = False
         # The open connections of each kind, the oldest first.
-        self._strangers: dict[HttpConnection, None] = {}
+        self._untrusted: dict[HttpConnection, None] = {}
         self._trusted: dict[HttpConnection, None] = {}
         self._server: asyncio.AbstractServer | None = None
 
@@ -117,33 +117,33 @@ class HttpServer:
         """Close the port and all connections, and end their requests."""
         if self._server is not None:
             self._server.close()
-        for connection in [*self._strangers, *self._trusted]:
+        for connection in [*self._untrusted, *self._trusted]:
             connection.abort()
             connection.interrupt()
 
     def opened(self, connection: HttpConnection) -> None:
-        """Add a stranger's connection.  At the limit, close the oldest that is not streaming."""
-        if len(self._strangers) >= self.limits.connection_count_max:
+        """Add an untrusted connection.  At the limit, close the oldest that is not streaming."""
+        if len(self._untrusted) >= self.limits.connection_count_max:
             # Only streaming protects a connection.  If any request did, stalled requests would
             # displace an idle client that is about to log in.
-            unprotected = (c for c in self._strangers if c.activity is not Activity.STREAMING)
-            oldest = next(iter(self._strangers))
+            unprotected = (c for c in self._untrusted if c.activity is not Activity.STREAMING)
+            oldest = next(iter(self._untrusted))
             next(unprotected, oldest).abort()
-        self._strangers[connection] = None
+        self._untrusted[connection] = None
 
     def trust(self, connection: HttpConnection) -> None:
         """Count a connection among the trusted ones.
 
         At the limit, close the oldest of the least active connections.
         """
-        if connection in self._strangers:
-            del self._strangers[connection]
+        if connection in self._untrusted:
+            del self._untrusted[connection]
             if len(self._trusted) >= self.limits.connection_count_max:
                 min(self._trusted, key=lambda each: each.activity).abort()
             self._trusted[connection] = None
 
     def closed(self, connection: HttpConnection) -> None:
-        self._strangers.pop(connection, None)
+        self._untrusted.pop(connection, None)
         self._trusted.pop(connection, None)
 
 
@@ -181,7 +181,7 @@ class HttpConnection(H11Protocol):
             self.trust()
 
     def trust(self) -> None:
-        """Keep this connection open, however many connections strangers open."""
+        """Keep this connection open, however many untrusted connections arrive."""
         self._owner.trust(self)
 
     def connection_lost(self, exc: Exception | None) -> None:

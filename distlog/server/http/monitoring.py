@@ -22,7 +22,7 @@ TEXT = "text/plain; charset=utf-8"
 JSON = "application/json; charset=utf-8"
 # How long a generated page is reused for all requests.
 PAGE_AGE_MAX_S = 0.25
-STRANGER = (
+CERTIFICATE_NEEDED = (
     "this page needs a client certificate that an authority of --tls-ca has signed; with "
     "--http-open, the node shows it to everybody"
 )
@@ -88,8 +88,8 @@ class MonitoringApp:
         else:
             if self._catch_up is not None:
                 await self._catch_up()
-            is_stranger = tls is not None and tls.getpeercert(True) is None
-            page = self._page(scope["path"], is_stranger=is_stranger)
+            lacks_certificate = tls is not None and tls.getpeercert(True) is None
+            page = self._page(scope["path"], lacks_certificate=lacks_certificate)
         headers["content-type"] = page.content_type
         await Response(page.body, page.status, headers)(scope, receive, send)
 
@@ -99,12 +99,12 @@ class MonitoringApp:
             return ""
         return host_problem(header, self.host_names)
 
-    def _page(self, path: str, *, is_stranger: bool) -> Page:
+    def _page(self, path: str, *, lacks_certificate: bool) -> Page:
         make = self._pages.get(path)
         if make is None:
             return text_page(f"no such page; use one of {', '.join(self._pages)}", 404)
-        if is_stranger and path in self._guarded:
-            return text_page(STRANGER, 403)
+        if lacks_certificate and path in self._guarded:
+            return text_page(CERTIFICATE_NEEDED, 403)
         now = self._clock.monotonic()
         made_at, page = self._made.get(path, (float("-inf"), None))
         if page is None or now - made_at >= self._page_age_max_s:

@@ -97,7 +97,7 @@ class Sessions:
             raise NotAuthenticated("this node needs a certificate or a login")
         return caller
 
-    def is_stranger(self, caller: Caller) -> bool:
+    def is_untrusted(self, caller: Caller) -> bool:
         """Tell whether a caller is anonymous, at a node that is not open to everybody."""
         return not (caller.subject or (self._admits_anonymous and self._gate.is_open))
 
@@ -191,8 +191,10 @@ class Sessions:
         With TLS, the prefix `__Host-` keeps other hosts from setting the cookie.
         """
         prefix = "" if request.state.tls is None else "__Host-"
-        place = request.headers.get("host", "") + request.headers.get("x-forwarded-prefix", "")
-        return f"{prefix}distlog-{_key_of(place).hex()[:8]}"
+        host_and_prefix = request.headers.get("host", "") + request.headers.get(
+            "x-forwarded-prefix", ""
+        )
+        return f"{prefix}distlog-{_key_of(host_and_prefix).hex()[:8]}"
 
     def _set_cookie(self, call: Call, token: str) -> None:
         """Set the cookie, or delete it if there is no token."""

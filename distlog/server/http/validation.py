@@ -1,8 +1,8 @@
 """Explains why a query or a body is invalid.
 
-The explanation names the place, and shows the form that `schemas.py` declares for that place.
+The explanation names the field, and shows the form that `schemas.py` declares for that field.
 msgspec reports only a text, such as "Expected `object`, got `str` - at `$.records[0].value`".
-This module takes the place from that text.
+This module takes the field's path from that text.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-PLACE = re.compile(r"(.*?)(?: - at `\$((?:\.\w+|\[\d+\]|\[\.\.\.\])*)`)?", re.DOTALL)
+PROBLEM_AND_PATH = re.compile(r"(.*?)(?: - at `\$((?:\.\w+|\[\d+\]|\[\.\.\.\])*)`)?", re.DOTALL)
 STEP = re.compile(r"\.(\w+)|\[[\d.]+\]")
 FIELD = re.compile(r"Object (missing required|contains unknown) field `(.*)`", re.DOTALL)
 BYTE = re.compile(r"\(byte (\d+)\)")
@@ -24,15 +24,15 @@ QUOTED_LENGTH_MAX = 60
 def explain(error: Exception, kind: Any, *, is_query: bool = False) -> str:
     """Return the problem of an input that msgspec could not decode as `kind`."""
     declared = inspect.type_info(kind)
-    found = PLACE.fullmatch(str(error))
+    found = PROBLEM_AND_PATH.fullmatch(str(error))
     if not isinstance(error, msgspec.ValidationError) or found is None:
         byte = BYTE.search(str(error))
-        place = f" at byte {int(byte[1]) + 1}" if byte else ""
-        return f"is not JSON{place}: send {_form(declared)}"
+        at_byte = f" at byte {int(byte[1]) + 1}" if byte else ""
+        return f"is not JSON{at_byte}: send {_form(declared)}"
     path = found[2] or ""
     for step in STEP.finditer(path):
         if (part := _part(declared, step[1])) is None:
-            # The name of an unknown field merely looks like a place in the input.
+            # The name of an unknown field merely looks like a path in the input.
             return explain(msgspec.ValidationError(""), kind, is_query=is_query)
         declared = part
     name = path.removeprefix(".").replace("[...]", ": each value")
@@ -83,13 +83,13 @@ def _form(declared: inspect.Type, *, is_query: bool = False) -> str:
         case inspect.DictType():
             return f"an object, in which each value is {_form(declared.value_type)}"
         case inspect.IntType():
-            words = f"a whole number from {declared.ge} to {declared.le}"
-            return words if is_query else f"{words}, without quotes"
+            form = f"a whole number from {declared.ge} to {declared.le}"
+            return form if is_query else f"{form}, without quotes"
         case inspect.StrType():
-            words = "a text" if is_query else "a text in quotes"
+            form = "a text" if is_query else "a text in quotes"
             if declared.max_length:
-                words += f" with at most {declared.max_length} characters"
-            return words
+                form += f" with at most {declared.max_length} characters"
+            return form
         case inspect.BytesType():
             return 'base64 with its padding, such as "/wA="'
         case inspect.BoolType():
@@ -110,13 +110,13 @@ def _annotated_form(declared: inspect.Metadata, is_query: bool) -> str:
         choices = " or ".join(json.dumps(each) for each in examples)
         return f"an object such as {choices}"
     if title:
-        words = str(title)
+        form = str(title)
     else:
         # The only string with examples but no title is `schemas.Int64`.
-        words = "a whole number" if is_query else "a whole number in quotes"
+        form = "a whole number" if is_query else "a whole number in quotes"
     if examples:
-        words += f", such as {_shown(examples[0], is_query)}"
-    return words
+        form += f", such as {_shown(examples[0], is_query)}"
+    return form
 
 
 def _struct_form(declared: inspect.StructType) -> str:

@@ -258,10 +258,10 @@ def test_symlink_is_not_followed(tmp_path: Path) -> None:
 def test_unusable_path_is_refused_at_start(tmp_path: Path, name: str) -> None:
     (tmp_path / "directory").mkdir()
     with pytest.raises(ConfigurationInvalid, match=name):
-        RotatedFile(str(tmp_path / name), size_max=1000, count_max=2).check_place()
+        RotatedFile(str(tmp_path / name), size_max=1000, count_max=2).check_writable()
 
 
 def test_usable_path_gets_a_file(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
-    RotatedFile(str(path), size_max=1000, count_max=2).check_place()
+    RotatedFile(str(path), size_max=1000, count_max=2).check_writable()
     assert path.read_bytes() == b""

@@ -190,9 +190,9 @@ def csv_rows(topic: str, found: Sequence[Row]) -> bytes:
     for partition, record, decoded in found:
         fields = _fields(topic, partition, record, decoded)
         headers = msgspec.json.encode(fields["headers"]).decode() if record.headers else ""
-        place = f"{partition},{record.offset},{_time(record.timestamp_ms)}".encode()
+        leading_cells = f"{partition},{record.offset},{_time(record.timestamp_ms)}".encode()
         cells = _cells(fields, "key"), _cells(fields, "value"), cell(headers)
-        rows.append(b"%b,%b,%b,%b\r\n" % (place, *cells))
+        rows.append(b"%b,%b,%b,%b\r\n" % (leading_cells, *cells))
     return b"".join(rows)
 
 

@@ -164,15 +164,15 @@ class ReadRoutes:
         access.check_response()
         if self._log.reads.topic_id(topic) != topic_id:
             raise TopicNotFound(f"{topic} with id {topic_id}")
-        place = merge.offsets()
+        reached = merge.offsets()
         partition = None if query.partition is UNSET else query.partition
         return schemas.MergedPage(
             records=records,
-            cursor=MergeCursor.at(topic_id, partition, place).text(),
+            cursor=MergeCursor.at(topic_id, partition, reached).text(),
             back_cursor=MergeCursor.at(topic_id, partition, origin).text(),
             passed_count=distance(origin, stops if is_backward else starts),
-            scanned_count=distance(origin, place),
-            remaining_count=distance(place, starts if is_backward else stops),
+            scanned_count=distance(origin, reached),
+            remaining_count=distance(reached, starts if is_backward else stops),
             held_count=_held_count(scanner, readable),
             undecoded=call.undecoded,
         )

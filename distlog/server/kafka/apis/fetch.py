@@ -287,7 +287,7 @@ class Fetch:
         due = session.watch.take()
         due.update(dict.fromkeys(self._cold))
         self._cold = []
-        return sorted(due, key=SessionPartition.place) if self._is_full else due
+        return sorted(due, key=SessionPartition.request_order) if self._is_full else due
 
     async def _read_due(self) -> None:
         """Read more of every due partition, up to the limit."""
@@ -531,7 +531,9 @@ class Fetch:
         session = self._session
         writer = ResponseWriter(self._request)
         changed: defaultdict[SessionTopic, list[SessionPartition]] = defaultdict(list)
-        read = sorted(self._read, key=SessionPartition.place) if self._is_full else self._read
+        read = (
+            sorted(self._read, key=SessionPartition.request_order) if self._is_full else self._read
+        )
         async for each in paced(read):
             if self._request.note(each.code):
                 # After an error, the client reads these records again, from the leader.

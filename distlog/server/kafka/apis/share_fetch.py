@@ -42,7 +42,7 @@ from distlog.server.kafka.handling.share_sessions import (
     FINAL_EPOCH,
     LEAVING,
     OPENING_EPOCH,
-    Place,
+    PartitionKey,
     SessionKey,
     ShareSession,
 )
@@ -188,7 +188,7 @@ class ShareRequest:
             raise _group_refusal(error) from None
         if not is_group_name(group) or not 0 < len(member_id) <= ID_LENGTH_MAX:
             raise TopicRefused(Code.INVALID_REQUEST, "the group id or the member id is invalid")
-        self.parts: defaultdict[Place, Part] = defaultdict(Part)
+        self.parts: defaultdict[PartitionKey, Part] = defaultdict(Part)
         for topic in body.topics:
             for each in topic.partitions:
                 part = self.parts[topic.topic_id, each.partition_index]
@@ -214,8 +214,8 @@ class ShareRequest:
             forgotten = body.forgotten_topics_data
             gone = ((each.topic_id, number) for each in forgotten for number in each.partitions)
             sessions.update(session, self.parts, gone)
-            for place in session.places:
-                self.parts[place].is_fetched = True
+            for partition_key in session.partitions:
+                self.parts[partition_key].is_fetched = True
         return session
 
     async def run(self) -> None:

@@ -114,7 +114,7 @@ class SessionPartition:
         is_pending = self.size or self.has_more or self.download
         return not (self.code or is_pending or self.preferred_replica >= 0)
 
-    def place(self) -> tuple[int, int]:
+    def request_order(self) -> tuple[int, int]:
         """Return the topic's and the partition's position in the last full request."""
         return self.topic.position, self.topic.positions.item(self.slot)
 

@@ -28,7 +28,7 @@ FINAL_EPOCH = -1
 # The epoch of a member that leaves its group.
 LEAVING = -1
 # The UUID of a topic, and the number of a partition.
-Place = tuple[bytes, int]
+PartitionKey = tuple[bytes, int]
 
 
 class SessionKey(NamedTuple):
@@ -44,7 +44,7 @@ class ShareSession:
     # The epoch of the next request.
     epoch: int = 1
     # The partitions of the session, as an ordered set.
-    places: dict[Place, None] = field(default_factory=dict)
+    partitions: dict[PartitionKey, None] = field(default_factory=dict)
     # The member that has fetched last.
     member: Member | None = None
     # The timeout of the request that waits for records.  Expiring it ends the wait.
@@ -60,7 +60,7 @@ class ShareSessions:
         self._limits = limits
         self._sessions: dict[SessionKey, ShareSession] = {}
         self._by_caller: dict[Caller, set[ShareSession]] = {}
-        self._place_count = 0
+        self._partition_count = 0
 
     def open(self, key: SessionKey, caller: Caller) -> ShareSession:
         """Begin a session.
@@ -94,17 +94,19 @@ class ShareSessions:
         session.epoch = session.epoch % INT32_MAX + 1
         return session
 
-    def update(self, session: ShareSession, added: Iterable[Place], gone: Iterable[Place]) -> None:
+    def update(
+        self, session: ShareSession, added: Iterable[PartitionKey], gone: Iterable[PartitionKey]
+    ) -> None:
         """Change the partitions of a session.  Close the session if it exceeds a limit."""
-        before = len(session.places)
+        before = len(session.partitions)
         limit = self._limits.share_partition_count_max
-        session.places.update(dict.fromkeys(added))
-        for place in gone:
-            session.places.pop(place, None)
-        self._place_count += len(session.places) - before
+        session.partitions.update(dict.fromkeys(added))
+        for partition_key in gone:
+            session.partitions.pop(partition_key, None)
+        self._partition_count += len(session.partitions) - before
         # Each request goes through all partitions of its session, whether they exist or not.
         own_limit = self._limits.own_share_partition_count_max
-        if self._place_count > limit or len(session.places) > own_limit:
+        if self._partition_count > limit or len(session.partitions) > own_limit:
             self.close(session, is_lost=False)
             raise _full(f"a share session has at most {own_limit} partitions, and a node {limit}")
 
@@ -119,7 +121,7 @@ class ShareSessions:
         session.is_closed = True
         del self._sessions[session.key]
         self._by_caller[session.caller].remove(session)
-        self._place_count -= len(session.places)
+        self._partition_count -= len(session.partitions)
         if session.wait is not None:
             expire_now(session.wait)
         if (member := session.member) is not None:

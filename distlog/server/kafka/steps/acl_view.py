@@ -195,7 +195,7 @@ class AclView:
 
     def _acls_of(self, rule: Permission) -> Iterator[Acl]:
         principal = (ROLE if rule.subject in self._roles else USER) + rule.subject
-        for resource, name, pattern in _places(rule.topic):
+        for resource, name, pattern in _kafka_resources(rule.topic):
             # A resource may lack the rule's action, as a group lacks `produce`.  A rule for all
             # resources then only lets its subject describe that resource.
             operations = MEANINGS[resource].get(rule.action, (AclOperation.DESCRIBE,))
@@ -233,10 +233,9 @@ class AclView:
             finer = finer or rule
         if finer is None:
             raise AclRefused(_instead(acl))
-        words = ", ".join(each.text for each in MEANINGS[acl.resource][finer.action])
-        problem = (
-            f"the policy grants {words} together: name all of them, or type {command('add', finer)}"
-        )
+        granted = ", ".join(each.text for each in MEANINGS[acl.resource][finer.action])
+        remedy = f"name all of them, or type {command('add', finer)}"
+        problem = f"the policy grants {granted} together: {remedy}"
         raise AclRefused(problem)
 
     def _subject_of(self, principal: str) -> str:
@@ -274,11 +273,11 @@ class AclView:
         return [rule for rule, acls in found.items() if acls], kept
 
 
-def _places(topic: str) -> Iterator[tuple[AclResource, str, Pattern]]:
+def _kafka_resources(topic: str) -> Iterator[tuple[AclResource, str, Pattern]]:
     """Yield the Kafka resources for the resource of a rule.  Kafka has none for schemas."""
     if topic == ANY:
         for each in (TOPICS, GROUP + ANY, CLUSTER, TRANSACTION + ANY):
-            yield from _places(each)
+            yield from _kafka_resources(each)
     elif topic == CLUSTER:
         yield AclResource.CLUSTER, CLUSTER_NAME, Pattern.LITERAL
     elif (kind := named_kind(topic)) != SCHEMA:
@@ -315,9 +314,9 @@ def _topic_of(acl: Acl) -> str:
 
 def _instead(acl: Acl) -> str:
     """Return what to do instead of granting an operation that no rule grants."""
-    for (resource, operation), words in INSTEAD.items():
+    for (resource, operation), advice in INSTEAD.items():
         if (resource, operation) == (acl.resource, acl.operation):
-            return words
+            return advice
     meanings = MEANINGS[acl.resource].values()
     known = dict.fromkeys(each.text for operations in meanings for each in operations)
     return f"there is no such operation here: there are {', '.join(known)}"
