@@ -383,10 +383,10 @@ def _decode_hidden_logs(
         for log_id, partition_id, role, *mark in map(HIDDEN_LOG.unpack, rows)
     )
     log_ids = {each.log_id for each in found} - partition_ids
-    places = {
+    partition_roles = {
         (each.partition_id, each.role) for each in found if each.partition_id in partition_ids
     }
-    if not len(found) == len(log_ids) == len(places):
+    if not len(found) == len(log_ids) == len(partition_roles):
         raise ValueError("a hidden log appears twice, or has no partition")
     return found
 

@@ -136,12 +136,12 @@ def _needed_by_group(state: State, group: str, partition: Partition) -> int:
 def _first_of_group(
     state: State, group: str, partition: Partition | ForeignPartition, next_offset: int
 ) -> int:
-    place = partition.topic.topic_id, partition.name.partition
-    committed = state.groups.offset_of(group, *place)
+    partition_key = partition.topic.topic_id, partition.name.partition
+    committed = state.groups.offset_of(group, *partition_key)
     if committed is None:
         return 0
     # An open transaction may commit or abort, so the group may resume at any of these offsets.
-    offsets = [committed.offset, *state.transactions.staged.offsets_at(group, place)]
+    offsets = [committed.offset, *state.transactions.staged.offsets_at(group, partition_key)]
     # Kafka's clients may commit any number.  A consumer whose offset is beyond the end of the log
     # may reset to the start, and then needs all records.
     return min(offsets) if max(offsets) <= next_offset else 0

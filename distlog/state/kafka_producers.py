@@ -276,12 +276,12 @@ class KafkaProducerTable:
     def find(self, producer_id: int, log_ids: Iterable[int], now_ms: int) -> tuple[int, int] | None:
         """Find the first of these logs in which a producer has a window that is not dormant.
 
-        Returns the log's place in `log_ids` and the window's epoch, or None.
+        Returns the log's index in `log_ids` and the window's epoch, or None.
         """
-        for place, log_id in enumerate(log_ids):
+        for index, log_id in enumerate(log_ids):
             row = self._rows.get(KEY.pack(producer_id, log_id))
             if row and not self._is_dormant(row, now_ms):
-                return place, _epoch(row)
+                return index, _epoch(row)
         return None
 
     def record(
@@ -439,9 +439,9 @@ def _batches_before(row: bytes, stamp: ProducerStamp, record_count: int) -> byte
     _, _, _, _, _, next_sequence = ROW_START.unpack_from(row)
     if stamp.sequence == next_sequence:
         return batches
-    for place, (sequence, count, _) in enumerate(BATCH.iter_unpack(batches)):
+    for index, (sequence, count, _) in enumerate(BATCH.iter_unpack(batches)):
         if (sequence, count) == (stamp.sequence, record_count):
-            earlier = batches[: place * BATCH.size]
+            earlier = batches[: index * BATCH.size]
             return earlier.rjust(len(NO_BATCHES), b"\0")
     return None
 

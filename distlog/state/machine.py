@@ -64,7 +64,7 @@ class StateMachine(State):
         image: CheckpointImage | None,
         *,
         journal_first_index: int,
-        report_progress: Callable[[str], None] = lambda _words: None,
+        report_progress: Callable[[str], None] = lambda _message: None,
     ) -> StateMachine:
         """Restore the state from a checkpoint, or return the initial state if `image` is None.
 

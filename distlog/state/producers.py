@@ -428,10 +428,10 @@ def _window_position(row: bytes, partition_id: int, partition_count: int) -> int
         found = U64.unpack_from(row, HEAD.size)[0] == partition_id
         return HEAD.size + U64.size if found else 0
     try:
-        place = _partition_ids(row, partition_count).index(partition_id)
+        index = _partition_ids(row, partition_count).index(partition_id)
     except ValueError:
         return 0
-    return HEAD.size + U64.size * partition_count + WINDOW.size * place
+    return HEAD.size + U64.size * partition_count + WINDOW.size * index
 
 
 def _slot_position(window_position: int, sequence: int) -> int:

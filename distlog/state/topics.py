@@ -278,7 +278,7 @@ class Topics:
     def restore(
         self,
         checkpoint: CheckpointImage | None,
-        report_progress: Callable[[str], None] = lambda _words: None,
+        report_progress: Callable[[str], None] = lambda _message: None,
     ) -> None:
         """Open the topics of a checkpoint, and cut their logs back to the checkpoint's marks.
 

@@ -70,12 +70,12 @@ class WindowRows:
             self._merge_inserted()
         return list(self._rows.values())
 
-    def row_at(self, place: int) -> bytes | None:
-        """Return the row at this place in the order; None if there are too few rows."""
+    def row_at(self, index: int) -> bytes | None:
+        """Return the row with this index; None if there are too few rows."""
         if self._inserted:
-            # Otherwise each call would run Python code for all rows before the place.
+            # Otherwise each call would run Python code for all rows before the index.
             self._merge_inserted()
-        return next(islice(self._rows.values(), place, None), None)
+        return next(islice(self._rows.values(), index, None), None)
 
     def newest_first(self) -> Iterator[bytes]:
         """Return the rows in reverse order.  Change nothing while the iterator is in use."""

@@ -272,7 +272,7 @@ class GroupOffsets:
         state = self._state()
         return {
             TopicPartition(topic.name, number)
-            for topic_id, number in state.transactions.staged.places_of(name)
+            for topic_id, number in state.transactions.staged.partitions_of(name)
             if (topic := state.topic_by_id(topic_id))
         }
 
@@ -327,7 +327,7 @@ class GroupOffsets:
         """Return the partitions of the topics that a group has no offsets for, with topic ids."""
         state = self._state()
         known = {offset.topic_id for offset in state.groups.offsets_of(name)}
-        known.update(topic_id for topic_id, _ in state.transactions.staged.places_of(name))
+        known.update(topic_id for topic_id, _ in state.transactions.staged.partitions_of(name))
         unread = {}
         for each in topics:
             topic = state.topic_by_name(each)

@@ -82,9 +82,9 @@ def assign_ranges(
     assigned: dict[TopicPartition, str] = {}
     for topic, members in sorted(by_topic.items()):
         share, rest = divmod(partition_counts.get(topic, 0), len(members))
-        for place, member in enumerate(members):
-            first = place * share + min(place, rest)
-            count = share + 1 if place < rest else share
+        for index, member in enumerate(members):
+            first = index * share + min(index, rest)
+            count = share + 1 if index < rest else share
             for number in range(first, first + count):
                 assigned[TopicPartition(topic, number)] = member
     return assigned

@@ -326,7 +326,7 @@ class ConsumerGroup(CooperativeGroup):
         member.client_id = request.client_id
         member.client_host = request.client_host
         member.held = frozenset()
-        member.told = None
+        member.last_response = None
         member.confirmed_epoch = JOINING
         member.is_away = request.epoch == AWAY
 
@@ -346,18 +346,18 @@ class ConsumerGroup(CooperativeGroup):
         if request.held is None:
             return
         grants = member.state.grants
-        told = member.told
+        response = member.last_response
         member.held = frozenset(
             each
             for each, grant in grants.items()
             if (grant.topic_id, grant.partition) in request.held
         )
-        if told is not None:
+        if response is not None:
             # A client reports a partition only after its callback has run, but may begin to read as
             # soon as it knows of the partition.
             member.held |= {
                 each
-                for each in told.partitions
+                for each in response.partitions
                 if each in grants and grants[each].epoch <= request.epoch
             }
 
@@ -443,7 +443,7 @@ class ConsumerGroup(CooperativeGroup):
     @property
     def is_moving(self) -> bool:
         return super().is_moving or any(
-            each.told is not None and each.told.generation != each.state.epoch
+            each.last_response is not None and each.last_response.generation != each.state.epoch
             for each in self.consumers.values()
         )
 
@@ -515,10 +515,12 @@ class ConsumerGroup(CooperativeGroup):
 
         Once the member was told to release a partition, that release is never cancelled.
         """
-        told = member.told
+        response = member.last_response
         return (
             self._wanted.get(partition) == member.member_id
-            and (told is None or partition in told.partitions or partition not in member.held)
+            and (
+                response is None or partition in response.partitions or partition not in member.held
+            )
             and member.state.grants[partition].topic_id == self._topics[partition.topic][0]
         )
 
@@ -623,9 +625,9 @@ class ConsumerGroup(CooperativeGroup):
             # Hide the topics from `_spread_matches`: the member's permission is not checked yet.
             confirmed = set(member.resolved.topics)
             partitions = frozenset(each for each in partitions if each.topic in confirmed)
-        told = HeartbeatResponse(state.epoch, partitions)
-        is_update = member.needs_assignment or told != member.told
-        member.told = told
+        response = HeartbeatResponse(state.epoch, partitions)
+        is_update = member.needs_assignment or response != member.last_response
+        member.last_response = response
         member.needs_assignment = False
         member.held |= partitions
         ids = None

@@ -121,7 +121,7 @@ class CooperativeMember:
     # The partitions that the member may be reading.
     held: frozenset[TopicPartition] = frozenset()
     # The last response to the member.
-    told: HeartbeatResponse | None = None
+    last_response: HeartbeatResponse | None = None
     # The number of the member's last request.
     number: int = 0
     # The callback of a waiting request.
@@ -239,9 +239,12 @@ class CooperativeGroup:
             # The client has given up that request.
             member.reply(OUTDATED)
         member.held = request.held & member.owned
-        if member.told is not None and request.generation != member.told.generation:
+        if (
+            member.last_response is not None
+            and request.generation != member.last_response.generation
+        ):
             # The client has not received the last response.
-            member.told = None
+            member.last_response = None
         member.session_s = request.session_s
         member.release_s = request.release_s
         member.expires_s = now_s + member.session_s
@@ -635,7 +638,7 @@ class CooperativeGroup:
         )
 
     def _has_update(self, member: CooperativeMember) -> bool:
-        return member.told != self._response_for(member)
+        return member.last_response != self._response_for(member)
 
     def _response_for(self, member: CooperativeMember) -> HeartbeatResponse:
         if member.member_id not in self._last:
@@ -648,7 +651,7 @@ class CooperativeGroup:
         reply = member.reply
         member.reply = None
         member.parked_until_s = float("inf")
-        member.told = self._response_for(member)
-        member.held |= member.told.partitions
+        member.last_response = self._response_for(member)
+        member.held |= member.last_response.partitions
         if reply is not None:
-            reply(member.told)
+            reply(member.last_response)

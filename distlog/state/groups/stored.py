@@ -468,8 +468,8 @@ class GroupTable:
             return GroupMemberUnknown(name, member_id)
         elif found.stored.has_epochs:
             own = next(each for each in found.stored.members if each.member_id == member_id)
-            places = ((each.topic_id, each.partition) for each in offsets)
-            if not allows_commit(own.assignment, generation, places):
+            partitions = ((each.topic_id, each.partition) for each in offsets)
+            if not allows_commit(own.assignment, generation, partitions):
                 return GroupGenerationOld(name, generation, max(epoch_in(own.assignment), 0))
         elif generation != found.stored.generation:
             return GroupGenerationOld(name, generation, found.stored.generation)
@@ -518,12 +518,12 @@ class GroupTable:
         room += self._idle_offset_count
         if group is not None and not group.member_ids:
             room -= group.offset_count
-        new_places = {
+        new_partitions = {
             (each.topic_id, each.partition)
             for each in offsets
             if each.partition not in known.get(each.topic_id, ())
         }
-        return len(new_places) <= room
+        return len(new_partitions) <= room
 
     @property
     def _is_too_large(self) -> bool:
@@ -632,10 +632,10 @@ class GroupTable:
         """Tell an advance from a repeat: Kafka's consumers commit even while they are stuck."""
         (committed_ms,) = TIME.unpack_from(old_row)
         _, old_offset, _, _ = OFFSET_HEAD.unpack_from(old_row, prefix_size)
-        place = new.topic_id, new.partition
-        since_ms = group.repeated_since_ms.pop(place, committed_ms)
+        partition_key = new.topic_id, new.partition
+        since_ms = group.repeated_since_ms.pop(partition_key, committed_ms)
         if new.offset == old_offset:
-            group.repeated_since_ms[place] = since_ms
+            group.repeated_since_ms[partition_key] = since_ms
         else:
             self.moved.notify(group.stored.name, new, old_offset, since_ms)
 

@@ -84,8 +84,8 @@ CleaningCommand = BeginCleaning | AppendCleaned | FinishCleaning | AbandonCleani
 
 
 def _encode_append(command: AppendCleaned) -> tuple[int, bytes]:
-    place = command.partition_id, command.log_id, command.expected_offset
-    head = APPEND_HEAD.pack(*place, command.timestamp_ms, command.term)
+    destination = command.partition_id, command.log_id, command.expected_offset
+    head = APPEND_HEAD.pack(*destination, command.timestamp_ms, command.term)
     return 0, b"".join((head, *command.block.parts()))
 
 

@@ -113,8 +113,8 @@ def apply_commit(state: State, command: CommitOffsets) -> Done:
     if command.only_forward:
         known = [each for each in known if not _rewinds(state, command.group, each)]
     state.groups.commit(command.group, known, state.now_ms)
-    places = [(each.topic_id, each.partition) for each in known]
-    state.transactions.staged.supersede(command.group, places)
+    partitions = [(each.topic_id, each.partition) for each in known]
+    state.transactions.staged.supersede(command.group, partitions)
     return Done()
 
 
@@ -189,7 +189,7 @@ def check_delete(state: State, command: DeleteOffsets) -> DistlogError | None:
 def apply_delete(state: State, command: DeleteOffsets) -> Done:
     state.groups.forget(command.group, command.partitions)
     staged = state.transactions.staged
-    staged.supersede(command.group, command.partitions or staged.places_of(command.group))
+    staged.supersede(command.group, command.partitions or staged.partitions_of(command.group))
     return Done()
 
 

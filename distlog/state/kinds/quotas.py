@@ -32,16 +32,16 @@ class ChangeQuota(Command):
 
 
 def _encode(command: ChangeQuota) -> tuple[int, bytes]:
-    given = {place: each for place, each in enumerate(command.values) if each is not None}
+    given = {bit: each for bit, each in enumerate(command.values) if each is not None}
     values = struct.pack(f"<{len(given)}d", *given.values())
-    return sum(1 << place for place in given), encode_entity(command.entity) + values
+    return sum(1 << bit for bit in given), encode_entity(command.entity) + values
 
 
 def _decode(flags: int, body: bytes) -> ChangeQuota:
     fields = FieldReader(body)
     entity = QuotaEntity(fields.text(), fields.text())
     given = iter(struct.unpack(f"<{flags.bit_count()}d", fields.rest()))
-    values = (next(given) if flags & (1 << place) else None for place in range(len(KEYS)))
+    values = (next(given) if flags & (1 << bit) else None for bit in range(len(KEYS)))
     return ChangeQuota(entity, tuple(values))
 
 

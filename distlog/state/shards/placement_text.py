@@ -12,8 +12,8 @@ def parse_placement(text: str) -> tuple[int, ...] | None:
     """Return the sorted shards of a placement, or None for all.  Raises InvalidRequest."""
     if text.strip().lower() == ALL:
         return None
-    words = {word.strip() for word in text.split(",")}
-    if not words <= set(map(str, range(SHARD_COUNT_MAX))):
+    numbers = {number.strip() for number in text.split(",")}
+    if not numbers <= set(map(str, range(SHARD_COUNT_MAX))):
         problem = f"must be {ALL}, or numbers from 0 to {SHARD_COUNT_MAX - 1}, such as 2 or 1,2"
         raise InvalidRequest("shards", problem)
-    return tuple(sorted(map(int, words)))
+    return tuple(sorted(map(int, numbers)))

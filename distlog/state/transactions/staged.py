@@ -16,7 +16,7 @@ from distlog.state.groups.stored import CommittedOffset, FieldReader, encode_off
 from distlog.state.transactions.limits import TransactionLimits
 
 # Topic id and partition number.
-Place = tuple[int, int]
+PartitionKey = tuple[int, int]
 
 
 class _Staged(NamedTuple):
@@ -30,11 +30,11 @@ class StagedOffsets:
 
     def __init__(self, limits: TransactionLimits) -> None:
         self._limits = limits
-        # Group -> place -> transactional id -> offset, in the order of staging.
+        # Group -> partition -> transactional id -> offset, in the order of staging.
         # Invariant: no dictionary is empty.
-        self._groups: dict[str, dict[Place, dict[str, _Staged]]] = {}
+        self._groups: dict[str, dict[PartitionKey, dict[str, _Staged]]] = {}
         # The same offsets by transactional id.
-        self._by_id: dict[str, set[tuple[str, Place]]] = {}
+        self._by_id: dict[str, set[tuple[str, PartitionKey]]] = {}
         self._count = 0
         self._size = 0
 
@@ -51,24 +51,24 @@ class StagedOffsets:
     def capture(self) -> list[bytes]:
         return [
             staged.row
-            for _, places in sorted(self._groups.items())
-            for _, owners in sorted(places.items())
+            for _, partitions in sorted(self._groups.items())
+            for _, owners in sorted(partitions.items())
             for staged in owners.values()
         ]
 
-    def places_of(self, group: str) -> Iterable[Place]:
+    def partitions_of(self, group: str) -> Iterable[PartitionKey]:
         """Return the partitions for which a transaction may still change the group's offset."""
         return self._groups.get(group, {}).keys()
 
-    def offsets_at(self, group: str, place: Place) -> list[int]:
+    def offsets_at(self, group: str, partition: PartitionKey) -> list[int]:
         """Return the offsets that transactions have staged for a group in one partition."""
-        owners = self._groups.get(group, {}).get(place, {})
+        owners = self._groups.get(group, {}).get(partition, {})
         return [each.offset.offset for each in owners.values()]
 
     def readers(self, topic_ids: set[int]) -> Iterator[tuple[str, int]]:
         """Yield (group, topic id) for each partition of these topics that has a staged offset."""
-        for group, places in self._groups.items():
-            for topic_id, _ in places:
+        for group, partitions in self._groups.items():
+            for topic_id, _ in partitions:
                 if topic_id in topic_ids:
                     yield group, topic_id
 
@@ -89,12 +89,12 @@ class StagedOffsets:
 
     def stage(self, transactional_id: str, group: str, offsets: Iterable[CommittedOffset]) -> None:
         for offset in offsets:
-            place = offset.topic_id, offset.partition
-            if (group, place) in self._by_id.get(transactional_id, ()):
-                self._remove(transactional_id, group, place)
+            partition = offset.topic_id, offset.partition
+            if (group, partition) in self._by_id.get(transactional_id, ()):
+                self._remove(transactional_id, group, partition)
             staged = _Staged(offset, _row(transactional_id, group, offset))
-            self._groups.setdefault(group, {}).setdefault(place, {})[transactional_id] = staged
-            self._by_id.setdefault(transactional_id, set()).add((group, place))
+            self._groups.setdefault(group, {}).setdefault(partition, {})[transactional_id] = staged
+            self._by_id.setdefault(transactional_id, set()).add((group, partition))
             self._count += 1
             self._size += len(staged.row)
 
@@ -104,43 +104,45 @@ class StagedOffsets:
         Returns the offsets to commit, by group, in the same order on every node.
         """
         committed: dict[str, list[CommittedOffset]] = {}
-        for group, place in sorted(self._by_id.get(transactional_id, ())):
+        for group, partition in sorted(self._by_id.get(transactional_id, ())):
             if is_commit:
-                owners = list(self._groups[group][place])
+                owners = list(self._groups[group][partition])
                 for earlier in owners[: owners.index(transactional_id)]:
-                    self._remove(earlier, group, place)
-            offset = self._remove(transactional_id, group, place)
+                    self._remove(earlier, group, partition)
+            offset = self._remove(transactional_id, group, partition)
             if is_commit:
                 committed.setdefault(group, []).append(offset)
         return committed
 
-    def supersede(self, group: str, places: Iterable[Place]) -> None:
+    def supersede(self, group: str, partitions: Iterable[PartitionKey]) -> None:
         """Drop the offsets that are staged for a group in these partitions.
 
         Call this when a later command has committed or deleted the group's offsets there.
         """
         if group in self._groups:
-            for place in list(places):
-                for owner in list(self._groups.get(group, {}).get(place, ())):
-                    self._remove(owner, group, place)
+            for partition in list(partitions):
+                for owner in list(self._groups.get(group, {}).get(partition, ())):
+                    self._remove(owner, group, partition)
 
     def topic_deleted(self, topic_id: int) -> None:
         for group in list(self._groups):
-            self.supersede(group, self._places_in(group, topic_id))
+            self.supersede(group, self._partitions_in(group, topic_id))
 
-    def _places_in(self, group: str, topic_id: int) -> Iterator[Place]:
-        return (place for place in self._groups[group] if place[0] == topic_id)
+    def _partitions_in(self, group: str, topic_id: int) -> Iterator[PartitionKey]:
+        return (partition for partition in self._groups[group] if partition[0] == topic_id)
 
-    def _remove(self, transactional_id: str, group: str, place: Place) -> CommittedOffset:
-        places = self._groups[group]
+    def _remove(
+        self, transactional_id: str, group: str, partition: PartitionKey
+    ) -> CommittedOffset:
+        partitions = self._groups[group]
         own = self._by_id[transactional_id]
-        staged = places[place].pop(transactional_id)
-        own.remove((group, place))
+        staged = partitions[partition].pop(transactional_id)
+        own.remove((group, partition))
         if not own:
             del self._by_id[transactional_id]
-        if not places[place]:
-            del places[place]
-        if not places:
+        if not partitions[partition]:
+            del partitions[partition]
+        if not partitions:
             del self._groups[group]
         self._count -= 1
         self._size -= len(staged.row)

@@ -370,9 +370,9 @@ def test_offsets_appear_with_the_commit() -> None:
     state.stage(producer, 1)
     state.stage(producer, 2)
     state.restart()
-    assert (state.committed(), list(state.table.staged.places_of("g"))) == (None, [(FIRST, 0)])
+    assert (state.committed(), list(state.table.staged.partitions_of("g"))) == (None, [(FIRST, 0)])
     state.apply(EndTransaction(producer, True))
-    assert (state.committed(), list(state.table.staged.places_of("g"))) == (2, [])
+    assert (state.committed(), list(state.table.staged.partitions_of("g"))) == (2, [])
 
 
 @pytest.mark.parametrize(
