@@ -91,7 +91,7 @@ class Programs(Protocol):
     def limit_output(self, path: str) -> None:
         """Move a program's output to `path`.1 if it exceeds OUTPUT_SIZE_MAX, and empty `path`."""
 
-    def last_words(self, path: str) -> str:
+    def last_output_line(self, path: str) -> str:
         """Return the last line of the output of a program, or ""."""
 
     def free_port(self, host: str) -> int:
@@ -158,7 +158,7 @@ class SystemPrograms:
         except FileNotFoundError:
             return
 
-    def last_words(self, path: str) -> str:
+    def last_output_line(self, path: str) -> str:
         try:
             with open(path, "rb") as file:
                 file.seek(max(0, os.stat(path).st_size - 4096))

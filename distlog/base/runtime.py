@@ -339,4 +339,4 @@ async def resolve(name: str) -> Sequence[str]:
     except UnicodeError:
         # A part of the name is empty or too long.
         raise OSError(f"{name!r} is not a host name") from None
-    return list(dict.fromkeys(str(place[0]) for *_, place in found))
+    return list(dict.fromkeys(str(socket_address[0]) for *_, socket_address in found))

@@ -34,7 +34,7 @@ from distlog.cluster.replicated_log import Host, ReplicatedLog
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.shards.links import Links, ShardView
 from distlog.cluster.snapshot.file_channel import FileChannel, FileChannelInterfaces
-from distlog.cluster.snapshot.install import SnapshotIncomplete, open_state, put_in_place
+from distlog.cluster.snapshot.install import SnapshotIncomplete, commit_snapshot, open_state
 from distlog.cluster.snapshot.transfer import TransferredSnapshot
 from distlog.cluster.transport.handshake import Hello
 from distlog.cluster.transport.limits import Channel
@@ -377,9 +377,9 @@ class Node:
         self.files.start()
         self.discovery.announce()
 
-    def _report_opening(self, words: str) -> None:
+    def _report_opening(self, progress: str) -> None:
         """Report the progress of opening the files.  Any thread may call this."""
-        self._opening = words
+        self._opening = progress
 
     def _open_state(self) -> Recovered:
         """Open the journal, the checkpoint and the logs.  Blocks."""
@@ -547,7 +547,7 @@ class Node:
         replica.journal.close()
         is_done = True
         try:
-            put_in_place(
+            commit_snapshot(
                 self.files.incoming,
                 self._directory.checkpoint_path,
                 copied.image,

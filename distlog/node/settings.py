@@ -116,7 +116,9 @@ class NodeSettings:
     def joins(self) -> bool:
         """Tell whether an empty node joins a cluster, instead of forming one from its settings."""
         is_found = (
-            self.discovery.backend.finds_strangers and not self.bootstrap and len(self.peers) == 1
+            self.discovery.backend.works_before_joining
+            and not self.bootstrap
+            and len(self.peers) == 1
         )
         return bool(self.join) or is_found
 

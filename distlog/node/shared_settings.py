@@ -48,7 +48,7 @@ def shared_settings(
     return {
         # The text includes --acl-model.
         "--acl-policy": _digest(authorization.file_content),
-        "--acl-replicated": _word(config.acl_replicated),
+        "--acl-replicated": _boolean(config.acl_replicated),
         "--acl-administrators": _digest("\n".join(sorted(set(config.acl_administrators)))),
         # A digest would let others guess the password.
         "--acl-administrators-password-file": _presence(config.acl_administrators_password_file),
@@ -60,12 +60,12 @@ def shared_settings(
         "--tls-peer-name": _digest(config.tls_peer_name),
         "--client-certificates": config.client_certificates,
         "--kafka-client-certificates": config.kafka_client_certificates,
-        "--allow-anonymous": _word(config.allow_anonymous),
-        "--insecure": _word(config.insecure),
-        "--insecure-passwords": _word(config.insecure_passwords),
-        "--http-open": _word(config.http_open),
+        "--allow-anonymous": _boolean(config.allow_anonymous),
+        "--insecure": _boolean(config.insecure),
+        "--insecure-passwords": _boolean(config.insecure_passwords),
+        "--http-open": _boolean(config.http_open),
         "--kafka-listen": f"{listener_count} listening",
-        "--kafka-create-topics": _word(config.kafka_create_topics),
+        "--kafka-create-topics": _boolean(config.kafka_create_topics),
         "--object-store": _presence(config.object_store),
         "--record-size-max": str(config.record_size_max),
     }
@@ -123,7 +123,7 @@ class CurrentRelaySettings:
         )
 
 
-def _word(is_on: bool) -> str:
+def _boolean(is_on: bool) -> str:
     return str(is_on).lower()
 
 

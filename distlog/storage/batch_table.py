@@ -1,4 +1,4 @@
-"""The batch table of one segment: each batch's place in the store, its time and its checksum.
+"""The batch table of one segment: each batch's position in the store, its time and its checksum.
 
 One row of 64 bytes per batch, little-endian:
 
@@ -243,8 +243,8 @@ class BatchTable:
         """Return the numbers of the rows, from `first` on, that are not zeros."""
         found = []
         for number, data in self._pieces(first):
-            words = np.frombuffer(data, "<u8").reshape(-1, ROW_SIZE // 8)
-            found.append(number + np.flatnonzero(words.any(axis=1)))
+            uint64s = np.frombuffer(data, "<u8").reshape(-1, ROW_SIZE // 8)
+            found.append(number + np.flatnonzero(uint64s.any(axis=1)))
         return np.concatenate(found) if found else np.empty(0, dtype=np.intp)
 
     def _pieces(self, first: int) -> Iterator[tuple[int, bytes]]:

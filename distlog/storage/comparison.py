@@ -141,8 +141,8 @@ def _offset_at(disk: Disk, path: str, base_offset: int, suffix: str, position: i
     # Reserved rows are zeros, so only the rows before them ascend.
     ascending = np.flatnonzero(positions[1:] <= positions[:-1])
     known = positions[: int(ascending[0]) + 1] if len(ascending) else positions
-    place = int(np.searchsorted(known, position, side="right")) - 1
-    return int(offsets[place]) if place >= 0 else base_offset
+    frame_number = int(np.searchsorted(known, position, side="right")) - 1
+    return int(offsets[frame_number]) if frame_number >= 0 else base_offset
 
 
 def _offset_of_row(disk: Disk, path: str, base_offset: int, number: int) -> int:
@@ -158,11 +158,11 @@ def _offset_of_row(disk: Disk, path: str, base_offset: int, number: int) -> int:
     rows = np.frombuffer(table, dtype=ROWS, count=len(table) // TABLE_ROW_SIZE)
     rows = rows[rows["record_count"] > 0]
     ends = index_row_ends(rows, base_offset)
-    place = min(int(np.searchsorted(ends, number, side="right")), len(rows) - 1)
-    row = batch_row(rows[place])
+    batch_number = min(int(np.searchsorted(ends, number, side="right")), len(rows) - 1)
+    row = batch_row(rows[batch_number])
     if row.attributes & ATTRIBUTE_KAFKA:
         return row.base_offset
-    return row.next_offset - (int(ends[place]) - number)
+    return row.next_offset - (int(ends[batch_number]) - number)
 
 
 def _read(disk: Disk, path: str) -> bytes:

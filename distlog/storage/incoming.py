@@ -192,7 +192,7 @@ class Incoming:
             names = self.disk.list_directory(path)
             sync_directories(self.disk, [path, *(f"{path}/{name}" for name in names)])
 
-    def take_place(self, partition_id: int, listing: SegmentListing) -> bool:
+    def replace_segment(self, partition_id: int, listing: SegmentListing) -> bool:
         """Replace a damaged segment of the node's own log with the staged copy.
 
         Returns False if the copy is not staged any more.
@@ -250,17 +250,17 @@ class SegmentPart:
         """
         own = self._incoming.part_path(self.partition_id)
         wanted = Counts(prefix.store_size, prefix.row_count, 0).sizes
-        for place, suffix in enumerate((STORE, INDEX)):
+        for file_number, suffix in enumerate((STORE, INDEX)):
             file = self._file(suffix)
             if path == own:
-                rewrite(file, 0, wanted[place])
+                rewrite(file, 0, wanted[file_number])
             else:
                 file.truncate(0)
                 self._copy(
-                    segment_path(path, self.listing.base_offset, suffix), file, wanted[place]
+                    segment_path(path, self.listing.base_offset, suffix), file, wanted[file_number]
                 )
-            self.sizes[place] = min(file.size(), wanted[place])
-            file.truncate(self.sizes[place])
+            self.sizes[file_number] = min(file.size(), wanted[file_number])
+            file.truncate(self.sizes[file_number])
 
     def _copy(self, path: str, file: DiskFile, size: int) -> None:
         disk = self._incoming.disk

@@ -240,10 +240,10 @@ class SegmentScan:
                     yield None
                     index_row = ends[-1]
                     continue
-                for place, end in enumerate(ends):
-                    yield from self._batch(batch_row(rows[place]), index_row, end)
-                    row = rows[place : place + 1]
-                    self._advance(number + place, row, int(_latest_ms(row)[0]))
+                for index, end in enumerate(ends):
+                    yield from self._batch(batch_row(rows[index]), index_row, end)
+                    row = rows[index : index + 1]
+                    self._advance(number + index, row, int(_latest_ms(row)[0]))
                     index_row = end
 
     def close(self) -> None:
@@ -253,13 +253,13 @@ class SegmentScan:
     def _provenance_faults(self, run: Run) -> Iterator[Fault]:
         if self._provenance is None:
             return
-        for place in self._provenance(run.rows).tolist():
-            row = run.rows[place]
+        for index in self._provenance(run.rows).tolist():
+            row = run.rows[index]
             problem = (
                 f"the row says entry {row['raft_index']} of term {row['term']}, which brought no "
                 "batch here"
             )
-            position = (run.number + place) * run.rows.itemsize
+            position = (run.number + index) * run.rows.itemsize
             yield Fault(
                 self._files[TABLE].path,
                 position,
@@ -347,14 +347,14 @@ class SegmentScan:
         offsets, positions = (each[: len(found)] for each in expected)
         known = found[: len(offsets)]
         wrong = (known[:, 0] != offsets) | (known[:, 1] != positions)
-        for place in np.flatnonzero(wrong).tolist():
-            offset = int(offsets[place])
-            position = int(positions[place])
+        for index in np.flatnonzero(wrong).tolist():
+            offset = int(offsets[index])
+            position = int(positions[index])
             problem = (
-                f"the row says offset {found[place, 0]} at {found[place, 1]}, not {offset} at "
+                f"the row says offset {found[index, 0]} at {found[index, 1]}, not {offset} at "
                 f"{position}"
             )
-            row_numbers = numbers[place : place + 1]
+            row_numbers = numbers[index : index + 1]
             yield from self._wrong_rows(row_numbers, offset, problem, Invariant.INDEX_MATCHES)
         if len(found) < len(numbers):
             offset = row.base_offset
@@ -399,21 +399,21 @@ def _have_checksums(octets: Octets, starts: list[int], checksums: list[int]) -> 
     return [value(data[first:end]) for first, end in zip(starts, ends, strict=True)] == checksums
 
 
-def _common_step(index_words: npt.NDArray[np.uint64], octets: Octets) -> int:
+def _common_step(index_fields: npt.NDArray[np.uint64], octets: Octets) -> int:
     """Return the common size of all frames, or 0 if they have none.
 
     The frames must also match the index rows, and fill `octets`.
     The first index row is not checked.
     Records of one size are common, and this check is faster than a look-up of each position.
     """
-    count = len(index_words) // 2
+    count = len(index_fields) // 2
     if len(octets) % count:
         return 0
     step = len(octets) // count
     # Try a sample first, which fails quickly for records of different sizes.
     for end in (min(count, SAMPLE_ROWS), count):
-        rows = index_words[: 2 * end]
-        # The words alternate between offset and position.  From row to row, they must grow by
+        rows = index_fields[: 2 * end]
+        # The fields alternate between offset and position.  From row to row, they must grow by
         # 1, step, 1, step, and so on: the first pair is right, and each pair equals the one before.
         steps = rows[2:] - rows[:-2]
         if len(steps) and (steps[:2].tolist() != [1, step] or (steps[2:] != steps[:-2]).any()):
@@ -433,9 +433,11 @@ def _positions_match(octets: Octets, positions: npt.NDArray[np.int64]) -> bool:
     lengths -= PREFIX_SIZE
     if lengths.min() < 0:
         return False
-    # The eight bytes at each place as one number.  Most places are not aligned.
-    words = np.ndarray((len(octets) - PREFIX_SIZE + 1,), dtype="<i8", buffer=octets, strides=(1,))
-    return bool((words[positions] == lengths).all())
+    # The eight bytes at each position as one number.  Most positions are not aligned.
+    prefixes = np.ndarray(
+        (len(octets) - PREFIX_SIZE + 1,), dtype="<i8", buffer=octets, strides=(1,)
+    )
+    return bool((prefixes[positions] == lengths).all())
 
 
 def _frame_times(

@@ -26,7 +26,7 @@ class SegmentSummary:
         # a time only for each complete group, so an append changes no existing value.
         self._levels = [array("q", latest_times)]
         while len(below := self._levels[-1]) >= GROUP_COUNT:
-            columns = [below[place::GROUP_COUNT] for place in range(GROUP_COUNT)]
+            columns = [below[column::GROUP_COUNT] for column in range(GROUP_COUNT)]
             self._levels.append(array("q", map(max, zip(*columns, strict=False))))
 
     def __len__(self) -> int:
@@ -72,13 +72,13 @@ class SegmentSummary:
         while number < numbers.stop:
             times = self._levels[level]
             width = GROUP_COUNT**level
-            place = number // width
-            if place >= len(times) or times[place] >= timestamp_ms:
+            slot = number // width
+            if slot >= len(times) or times[slot] >= timestamp_ms:
                 if level:
                     level -= 1
                     continue
                 yield number
-            place += 1
-            number = place * width
-            if level < top and not place % GROUP_COUNT:
+            slot += 1
+            number = slot * width
+            if level < top and not slot % GROUP_COUNT:
                 level += 1

@@ -446,14 +446,14 @@ def mark_mismatch(own: LogMark, checkpointed: LogMark) -> str:
     after any power failure the log's own mark is not behind the checkpoint's, and the data before
     that mark exists.
     """
-    for what, said, known in (
+    for what, marked, known in (
         ("was synced up to offset", own.next_offset, checkpointed.next_offset),
         ("was trimmed up to offset", own.start_offset, checkpointed.start_offset),
         ("goes on in segment", own.segment_base_offset, checkpointed.segment_base_offset),
         ("has a last batch of time", own.last_timestamp_ms, checkpointed.last_timestamp_ms),
     ):
-        if said < known:
-            return f"it {what} {said}, and the checkpoint says {known}"
+        if marked < known:
+            return f"it {what} {marked}, and the checkpoint says {known}"
     if max(own.start_offset, own.segment_base_offset) > own.next_offset:
         return (
             f"it says start offset {own.start_offset} and segment {own.segment_base_offset}, and "

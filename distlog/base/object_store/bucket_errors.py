@@ -78,10 +78,10 @@ class RequestFailed(Exception):
         self._is_refusal = False
         self._is_invalid_listing = "invalid list response" in text
         response = STATUS.search(text)
-        own_words = text[: response.start()] if response else text
+        library_text = text[: response.start()] if response else text
         # A 404 with a page comes from a web server or a proxy, and says nothing about the object.
         is_bare_404 = self.status == 404 and response and response[2]
-        if TOKEN_REQUEST.search(own_words):
+        if TOKEN_REQUEST.search(library_text):
             self._judge_token_request()
         elif not self.is_answered:
             self._judge_silence(error)

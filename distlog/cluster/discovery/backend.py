@@ -14,6 +14,6 @@ class Backend(StrEnum):
     SERF = "serf"
 
     @property
-    def finds_strangers(self) -> bool:
+    def works_before_joining(self) -> bool:
         """Tell whether a node can use this backend before the node belongs to a cluster."""
         return self in (Backend.DNS, Backend.SERF)

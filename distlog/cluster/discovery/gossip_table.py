@@ -180,11 +180,11 @@ def check_readable(description: NodeDescription, run: int) -> None:
 
 # --- The table ------------------------------------------------------------------------------------
 
-# A node's *place* is its directory id and its peer address.
-# Two nodes have the same id if the place of that id changes TURN_COUNT times within TURNS_WITHIN_S.
+# A node's *identity* is its directory id and its peer address.
+# Two nodes have the same id if its identity changes TURN_COUNT times within TURNS_WITHIN_S.
 TURN_COUNT = 3
 TURNS_WITHIN_S = 10.0
-# Report such a conflict until the place has not changed for this long.
+# Report such a conflict until the identity has not changed for this long.
 CONFLICT_LASTS_S = 60.0
 
 
@@ -237,7 +237,7 @@ class GossipTable:
         self._heard_at = now
         # How many rows were ignored because there are too many nodes.
         self.left_out_count = 0
-        # By node id: the times of the recent changes of the node's place.
+        # By node id: the times of the recent changes of the node's identity.
         self._turns: dict[str, deque[float]] = {}
         # By node id: the description of the conflict, if two nodes have the id.
         self._conflicts: dict[str, str] = {}
@@ -339,7 +339,7 @@ class GossipTable:
             return
         if not row.supersedes(known):
             return
-        self._note_place(row, known, now)
+        self._note_identity(row, known, now)
         if node_id == self._own_id:
             self._supersede_own_row(row, known)
             return
@@ -370,15 +370,15 @@ class GossipTable:
             return
         self._rows[self._own_id] = msgspec.structs.replace(own, run=_after(row.run), heartbeat=0)
 
-    def _note_place(self, row: GossipRow, known: GossipRow, now: float) -> None:
-        """Record changes of a node's place, which show that two nodes have one id."""
-        if row.status == LEFT or _place(row) == _place(known):
+    def _note_identity(self, row: GossipRow, known: GossipRow, now: float) -> None:
+        """Record changes of a node's identity, which show that two nodes have one id."""
+        if row.status == LEFT or _identity(row) == _identity(known):
             return
         turns = self._turns.setdefault(row.node_id, deque(maxlen=TURN_COUNT))
         turns.append(now)
         if len(turns) == TURN_COUNT and now - turns[0] <= TURNS_WITHIN_S:
             # Sorted, so that every node reports the two nodes in the same order.
-            one, other = sorted((row, known), key=_place)
+            one, other = sorted((row, known), key=_identity)
             self._conflicts[row.node_id] = two_nodes(
                 row.node_id, one.description(), other.description()
             )
@@ -429,5 +429,5 @@ def _after(number: int) -> int:
     return min(number + 1, NUMBER_MAX)
 
 
-def _place(row: GossipRow) -> tuple[str, str]:
+def _identity(row: GossipRow) -> tuple[str, str]:
     return row.directory_id, row.peer_address

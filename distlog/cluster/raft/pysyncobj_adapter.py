@@ -193,8 +193,8 @@ class JournalView:
     def __len__(self) -> int:
         return len(self._journal)
 
-    def __getitem__(self, place: int) -> tuple[bytes, int]:
-        assert place == 0, "the library asks only for the first index"
+    def __getitem__(self, index: int) -> tuple[bytes, int]:
+        assert index == 0, "the library asks only for the first index"
         return b"", self._journal.first_index
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:

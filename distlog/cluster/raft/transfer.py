@@ -39,7 +39,7 @@ class _HandOver:
     # Whether the leader hands over because its own disk is slow.
     is_disk_slow: bool = False
     # Whether the target was told to campaign.
-    is_told: bool = False
+    has_sent_timeout_now: bool = False
     waiters: list[asyncio.Future[str]] = field(default_factory=list)
 
 
@@ -111,8 +111,8 @@ class LeadershipTransfer:
                     waiter.set_result(raft.leader_id)
         elif self._is_overdue(current) or not self._may_succeed(current):
             self._give_up(current)
-        elif raft.is_leader and not current.is_told and self._is_prepared(current):
-            current.is_told = True
+        elif raft.is_leader and not current.has_sent_timeout_now and self._is_prepared(current):
+            current.has_sent_timeout_now = True
             raft.send_timeout_now(current.target)
 
     def _is_overdue(self, current: _HandOver) -> bool:
@@ -125,11 +125,11 @@ class LeadershipTransfer:
 
     def _may_succeed(self, current: _HandOver) -> bool:
         # After TimeoutNow, the target can win even if it has lost its connection to this node.
-        return current.is_told or current.target in self._raft.replicas.reachable
+        return current.has_sent_timeout_now or current.target in self._raft.replicas.reachable
 
     def _give_up(self, current: _HandOver) -> None:
         self.under_way = None
-        if current.is_told:
+        if current.has_sent_timeout_now:
             problem = f"{current.target} was told to take over and did not"
         elif not self._may_succeed(current):
             problem = f"{current.target} is not connected"

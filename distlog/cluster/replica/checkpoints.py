@@ -496,7 +496,7 @@ def recover(
     journal_size_max: int = UNLIMITED_SIZE,
     durability: Durability = Durability.FSYNC,
     is_checkpoint_transferred: bool = False,
-    report: Callable[[str], None] = lambda _words: None,
+    report: Callable[[str], None] = lambda _message: None,
 ) -> Recovered:
     """Open the checkpoint, journal and topic logs of one replica.  Blocks.
 

@@ -341,10 +341,10 @@ def _moved(cluster_view: ClusterView) -> Iterator[MemberChange]:
             continue
         seen = _seen(cluster_view, node_id, Liveness.ALIVE)
         if seen is not None and member_view is not None and not member_view.answers:
-            place = seen.description.peer_address
-            if place and place not in (known.peer, heard_at.peer if heard_at else ""):
+            address = seen.description.peer_address
+            if address and address not in (known.peer, heard_at.peer if heard_at else ""):
                 yield MemberChange(
-                    Change.LOCATE, node_id, f"discovery sees it at {place}", "it to answer there"
+                    Change.LOCATE, node_id, f"discovery sees it at {address}", "it to answer there"
                 )
 
 

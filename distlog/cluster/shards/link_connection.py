@@ -104,7 +104,7 @@ class Link(asyncio.Protocol, ABC):
         except (MalformedFrame, MalformedMessage, UnsupportedVersion) as error:
             self.close(f"it broke the protocol: {error}" if self.remote else NO_PEER_PORT)
         if self.remote is not None:
-            # A stranger cannot keep its link open by sending single bytes.
+            # An unidentified node must not keep its link open by sending single bytes.
             self._silent_beat_count = 0
 
     def connection_lost(self, error: Exception | None) -> None:

@@ -291,7 +291,7 @@ def in_new_epoch(group: Registrant, copies: Sequence[ClusterMetadata]) -> Regist
     return replace(group, info=replace(group.info, epoch=max([group.info.epoch, *next_epochs])))
 
 
-# --- Words ---------------------------------------------------------------------------------------
+# --- Texts ---------------------------------------------------------------------------------------
 
 
 def group_text(info: ShardInfo) -> str:
@@ -305,7 +305,7 @@ def _listed(names: Collection[str]) -> str:
 
 
 def _sentences(*rows: tuple[str, Collection[str]]) -> list[str]:
-    return [f"{words}: {_listed(names)}." for words, names in rows if names]
+    return [f"{label}: {_listed(names)}." for label, names in rows if names]
 
 
 def _group_effects(group: WaitingGroup, result: ClusterMetadata) -> list[str]:

@@ -140,8 +140,8 @@ class RemoteShard:
         for address in [each for each in self._endpoints if each not in addresses]:
             self._endpoints.pop(address).close()
         for address in addresses:
-            if address not in self._endpoints and (place := host_and_port(address)):
-                endpoint = Endpoint(place, self._network, self._random, self._changed)
+            if address not in self._endpoints and (host_port := host_and_port(address)):
+                endpoint = Endpoint(host_port, self._network, self._random, self._changed)
                 self._endpoints[address] = endpoint
 
     def answering(self) -> list[str]:
@@ -215,14 +215,18 @@ class Endpoint:
     """Keeps one link to one peer address."""
 
     def __init__(
-        self, place: tuple[str, int], network: Network, random: Random, changed: Callable[[], None]
+        self,
+        host_port: tuple[str, int],
+        network: Network,
+        random: Random,
+        changed: Callable[[], None],
     ) -> None:
         self._network = network
         self._changed = changed
         self._backoff = Backoff(LIMITS, random)
         self._dialler = Dialler(
             network=network,
-            address=place,
+            address=host_port,
             protocol_factory=self._new_link,
             is_wanted=lambda: self.link is None,
             on_failure=self._dial_failed,

@@ -44,34 +44,36 @@ class MergedSchemas:
         for subject in subjects:
             if subject.name not in table.names():
                 table.put(subject._replace(packed=b""), subject.revision)
-        placed: dict[Version, Version | None] = {}
+        merged: dict[Version, Version | None] = {}
         for subject in subjects:
             for row in subject.rows():
-                self._place(other, Version(subject.name, *row), placed)
+                self._merge_version(other, Version(subject.name, *row), merged)
         table.last_id = max(table.last_id, other.last_id)
 
-    def _place(
-        self, other: SchemaTable, version: Version, placed: dict[Version, Version | None]
+    def _merge_version(
+        self, other: SchemaTable, version: Version, merged: dict[Version, Version | None]
     ) -> Version | None:
         """Return what a version of `other` has become; None if it is lost."""
-        if version not in placed:
+        if version not in merged:
             schema = other.schema_of(version)
-            if self._store(other, schema, placed):
-                placed[version] = self._add_version(other, version)
+            if self._store(other, schema, merged):
+                merged[version] = self._add_version(other, version)
             else:
-                placed[version] = None
+                merged[version] = None
                 self.lost.append(version)
-        return placed[version]
+        return merged[version]
 
     def _store(
-        self, other: SchemaTable, schema: StoredSchema, placed: dict[Version, Version | None]
+        self, other: SchemaTable, schema: StoredSchema, merged: dict[Version, Version | None]
     ) -> bool:
         """Store a schema after its references, and tell whether its id now stands for it."""
         if known := self.table.schema(schema.schema_id):
             return known.is_same(schema)
         references = []
         for each in schema.references:
-            target = self._place(other, other.version(each.schema_subject, each.version), placed)
+            target = self._merge_version(
+                other, other.version(each.schema_subject, each.version), merged
+            )
             if target is None:
                 return False
             references.append(each._replace(version=target.number))

@@ -1,6 +1,6 @@
 """Installs a snapshot: replaces the node's state atomically, even across crashes.
 
-    put_in_place   the transfer is complete -> write the marker `incoming/switch`
+    commit_snapshot   the transfer is complete -> write the marker `incoming/switch`
                    -> replace `checkpoint`: from now on the new state counts
     open_state     link the segments into their logs -> cut the logs to the checkpoint
                    -> begin a new journal -> remove `incoming`
@@ -52,7 +52,7 @@ class SnapshotIncomplete(Exception):
     """A part of the new state is missing.  Copy it, and try again."""
 
 
-def put_in_place(
+def commit_snapshot(
     incoming: Incoming,
     checkpoint_path: str,
     image: CheckpointImage,
@@ -171,7 +171,7 @@ def open_state(
     journal_size_max: int = UNLIMITED_SIZE,
     disk: Disk,
     durability: Durability = Durability.FSYNC,
-    report: Callable[[str], None] = lambda _words: None,
+    report: Callable[[str], None] = lambda _message: None,
 ) -> Recovered:
     """Open the state of a replica, after completing an interrupted installation.
 
@@ -181,7 +181,7 @@ def open_state(
         disk: The disk to which the replica writes.
         report: Called on this thread with the progress.
     """
-    is_installing = settle_install(incoming, checkpoint_path, disk)
+    is_installing = resume_install(incoming, checkpoint_path, disk)
     recovered = recover(
         disk,
         journal_path=journal_path,
@@ -198,7 +198,7 @@ def open_state(
     return recovered
 
 
-def settle_install(incoming: Incoming, checkpoint_path: str, disk: Disk) -> bool:
+def resume_install(incoming: Incoming, checkpoint_path: str, disk: Disk) -> bool:
     """Link staged segments into their logs if their checkpoint is the current checkpoint.
 
     Return True in that case.

@@ -24,7 +24,7 @@ from random import Random
 from distlog.base.disk import Disk
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.checkpoints import Recovered, begin_anew_unless_fit
-from distlog.cluster.snapshot.install import open_state, settle_install
+from distlog.cluster.snapshot.install import open_state, resume_install
 from distlog.cluster.snapshot.new_history import begin_history
 from distlog.errors import (
     CorruptBatch,
@@ -430,7 +430,7 @@ def _replace_journal(
     backup = _back_up(disk, directory, now, with_journal=False)
     # Complete an interrupted install of a snapshot first, because that needs the unchanged
     # checkpoint.
-    settle_install(
+    resume_install(
         Incoming(disk, directory.incoming_path, directory.topics_path),
         directory.checkpoint_path,
         disk,

@@ -28,7 +28,7 @@ from distlog.base.runtime import Clock, Worker
 from distlog.cluster.snapshot.background import Background
 from distlog.cluster.snapshot.messages import TransferFailed
 from distlog.cluster.snapshot.scrub_state import (
-    Place,
+    LogOffset,
     ScrubState,
     read_scrub_state,
     write_scrub_state,
@@ -83,7 +83,7 @@ class _Target:
     set_aside: str
 
     @property
-    def place(self) -> Place:
+    def start(self) -> LogOffset:
         return self.log_id, self.base_offset
 
 
@@ -122,7 +122,7 @@ class Scrub:
         self._read_worker = read_worker
         self._clock = clock
         # The known damage: the problem of each damaged segment.
-        self.damaged: dict[Place, str] = {}
+        self.damaged: dict[LogOffset, str] = {}
         self._saved = read_scrub_state(disk, directory)
         # The segments that wait for a check, because a read or the last process found damage.
         self._suspects = set(self._saved.damaged)
@@ -160,12 +160,12 @@ class Scrub:
     def is_suspect(self, log_id: int, base_offset: int) -> bool:
         """Tell whether a segment is set aside, or a read or a check has found damage in it."""
         self._collect_suspects()
-        place = (log_id, base_offset)
-        target = self._target(place)
+        start = (log_id, base_offset)
+        target = self._target(start)
         # Beyond its limit, the scrub forgets damage.
         if target is None or target.set_aside or len(self.damaged) >= DAMAGED_MAX:
             return True
-        return place in self.damaged or place in self._suspects
+        return start in self.damaged or start in self._suspects
 
     async def _run_passes(self) -> None:
         if self._cursor is None:
@@ -234,10 +234,10 @@ class Scrub:
             segment.problem,
         )
 
-    def _target(self, place: Place) -> _Target | None:
-        """Return the segment that begins at a place; None if it was removed."""
-        target = self._target_from(*place)
-        return target if target is not None and target.place == place else None
+    def _target(self, start: LogOffset) -> _Target | None:
+        """Return the segment with this log id and base offset; None if it was removed."""
+        target = self._target_from(*start)
+        return target if target is not None and target.start == start else None
 
     def _check_set_aside(self) -> None:
         """Collect the segments that a start has set aside, once for each state of this node."""
@@ -259,10 +259,10 @@ class Scrub:
 
     async def _check_suspects(self) -> None:
         self._collect_suspects()
-        for place in sorted(self._suspects):
-            if target := self._target(place):
+        for start in sorted(self._suspects):
+            if target := self._target(start):
                 await self._check(target)
-            self._suspects.discard(place)
+            self._suspects.discard(start)
 
     async def _pass(self) -> None:
         """Check every segment from the cursor on, at the pace of the settings."""
@@ -283,7 +283,7 @@ class Scrub:
         # The log may grow faster than the scrub reads.
         end = 0 if log is None else log.next_offset
         while offset < end and (target := self._target_from(log_id, offset)):
-            self._cursor = target.place
+            self._cursor = target.start
             await self._check(target)
             offset = target.next_offset
 
@@ -293,7 +293,7 @@ class Scrub:
             return
         directory = target.path.rpartition("/")[0]
         log = self._logs().get(target.log_id)
-        was_damaged = target.place in self.damaged
+        was_damaged = target.start in self.damaged
         repaired_count = self.counters["segments_repaired"]
         try:
             if log is not None:
@@ -328,19 +328,19 @@ class Scrub:
             self._check_worker.submit(scan.close)
         if fault is None:
             if was_damaged:
-                self.damaged.pop(target.place, None)
+                self.damaged.pop(target.start, None)
             if log is not None:
                 scanned = scan.scanned
                 log.note_latest(target.base_offset, scanned.next_offset, scanned.latest_ms)
             await asyncio.sleep(checked / self._settings.rate_max)
         elif self.counters["segments_repaired"] != repaired_count:
             # The scan may have read files that a repair has replaced since.
-            self._suspects.add(target.place)
-        elif self._target(target.place) is not None:
+            self._suspects.add(target.start)
+        elif self._target(target.start) is not None:
             self._note(target, f"{fault.path}: byte {fault.position}: {fault.problem}")
 
     def _note(self, target: _Target, problem: str) -> None:
-        if self.damaged.get(target.place) != problem:
+        if self.damaged.get(target.start) != problem:
             self.counters["faults_found"] += 1
             remedy = (
                 "and the node cannot replace an active segment: if other nodes have the records, "
@@ -350,7 +350,7 @@ class Scrub:
             )
             logger.error("a segment is damaged, %s problem=%s", remedy, problem)
         if len(self.damaged) < DAMAGED_MAX:
-            self.damaged[target.place] = problem
+            self.damaged[target.start] = problem
 
     # --- Repair -----------------------------------------------------------------------------------
 
@@ -358,11 +358,11 @@ class Scrub:
         if self._is_transferring():
             # The snapshot replaces the damaged segments.
             return
-        for place in list(self.damaged):
-            target = self._target(place)
+        for start in list(self.damaged):
+            target = self._target(start)
             if target is None:
                 # The segment was trimmed meanwhile.
-                self.damaged.pop(place, None)
+                self.damaged.pop(start, None)
             elif not target.is_active:
                 await self._repair(target)
 
@@ -397,12 +397,12 @@ class Scrub:
             return
         end = target.next_offset
         has = fetch.incoming.has
-        take_place = fetch.incoming.take_place
+        replace_segment = fetch.incoming.replace_segment
         # A mark as if the log ended with this segment.
         mark = LogMark(target.base_offset, end, 0, end, 0)
         # Files that are trimmed or deleted meanwhile are removed afterwards.
         with log.hold(target.base_offset, end):
-            if target != self._target(target.place):
+            if target != self._target(target.start):
                 # The segment was removed before this call.
                 return
             listings = await fetch.listing_of(target.log_id, mark)
@@ -419,7 +419,7 @@ class Scrub:
             if self._state_machine() is not machine or self._is_transferring():
                 return
             for listing in listings:
-                if not await fetch.write_worker.submit(take_place, target.log_id, listing):
+                if not await fetch.write_worker.submit(replace_segment, target.log_id, listing):
                     return
             if target.set_aside:
                 log.replace(listings)
@@ -427,7 +427,7 @@ class Scrub:
         for listing in listings:
             path = segment_path(log.path, listing.base_offset, STORE)
             await self._read_worker.submit(machine.drop_idle_files, path)
-        self.damaged.pop(target.place, None)
+        self.damaged.pop(target.start, None)
         self.counters["segments_repaired"] += len(listings)
         logger.info("a damaged segment was replaced path=%s peer=%s", target.path, fetch.peer)
 

@@ -12,16 +12,16 @@ from distlog.storage.whole_files import CHECKSUM_KEY, json_checksum, read_small,
 
 SCRUB_NAME = "scrub.json"
 # The id of a log, and an offset in it.
-Place = tuple[int, int]
+LogOffset = tuple[int, int]
 
 
 class ScrubState(msgspec.Struct, frozen=True):
     """The work that a scrub has left."""
 
     # Where the running pass continues; None between two passes.
-    cursor: Place | None = None
+    cursor: LogOffset | None = None
     # The beginnings of the damaged segments.
-    damaged: tuple[Place, ...] = ()
+    damaged: tuple[LogOffset, ...] = ()
 
 
 def read_scrub_state(disk: Disk, directory: str) -> ScrubState:

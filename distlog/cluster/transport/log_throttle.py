@@ -1,6 +1,6 @@
 """Log lines about peers, limited to a rate that people can read.
 
-An unreachable or refused peer is dialled again every second, and strangers may connect at any rate.
+An unreachable or refused peer is dialled again every second, and anybody may connect at any rate.
 The counters count every event.  But the log gets the same warning about the same peer once a
 minute, whatever its source port, and warnings of one kind once a second.  Some problems are
 *transient*: they usually pass by themselves, because one node learns something a moment later than
@@ -21,7 +21,7 @@ GRACE_S = 5.0
 GRACE_GAP_S = 10.0
 # The id for all nodes that have not been identified.
 # These nodes share one allowance, so the table stays small.
-STRANGER = ""
+UNIDENTIFIED = ""
 
 logger = logging.getLogger("distlog.peer")
 
@@ -33,19 +33,19 @@ class LogThrottle:
         """Begin with no history.  `transient_refusals` holds the endings of their texts."""
         self._clock = clock
         self._transient_refusals = transient_refusals
-        # (node id or STRANGER, event) -> when it was last logged.
+        # (node id or UNIDENTIFIED, event) -> when it was last logged.
         self._last: dict[tuple[str, str], float] = {}
-        # (node id or STRANGER, event) -> (host, problem) -> when it was last logged.  A table has
-        # only the lines of the last REPEAT_S, so INTERVAL_S limits its size.
+        # (node id or UNIDENTIFIED, event) -> (host, problem) -> when it was last logged.
+        # A table has only the lines of the last REPEAT_S, so INTERVAL_S limits its size.
         self._recent: dict[tuple[str, str], dict[tuple[str, str], float]] = {}
-        # (node id or STRANGER, event) -> when a transient problem was first and last seen.
+        # (node id or UNIDENTIFIED, event) -> when a transient problem was first and last seen.
         self._lasting: dict[tuple[str, str], tuple[float, float]] = {}
 
     def log(self, level: int, event: str, node_id: str, problem: str, address: str = "") -> None:
         """Log a line, unless a similar line was logged just now.
 
         Args:
-            node_id: A known node, or STRANGER.
+            node_id: A known node, or UNIDENTIFIED.
             address: The far end of the connection, if there is one.
         """
         now = self._clock.monotonic()

@@ -44,7 +44,7 @@ from distlog.cluster.transport.handshake import (
     version_problem,
 )
 from distlog.cluster.transport.limits import Channel, PeerLimits
-from distlog.cluster.transport.log_throttle import STRANGER, LogThrottle
+from distlog.cluster.transport.log_throttle import UNIDENTIFIED, LogThrottle
 from distlog.cluster.transport.pairing import Pairing
 from distlog.errors import AddressUnavailable, PeerRefused
 
@@ -166,7 +166,7 @@ class PeerNetwork:
         # These collections are dicts, because the order of a set differs between runs.
         self._streams: dict[Stream, None] = {}
         # Streams that came in and whose greeting has not been approved.
-        self._strangers: dict[Stream, None] = {}
+        self._unidentified: dict[Stream, None] = {}
         # The stream on which frames travel, for each connected node.
         self._open: dict[str, Stream] = {}
         self._peers: dict[str, Peer] = {}
@@ -420,14 +420,14 @@ class PeerNetwork:
         peer.backoff.succeeded()
         self._dial(node_id)
 
-    def restart_strangers(self) -> None:
+    def greet_unconnected(self) -> None:
         """Greet again every peer that is not connected.
 
         Takes effect in the next step of the loop.
         """
-        asyncio.get_running_loop().call_soon(self._restart_strangers)
+        asyncio.get_running_loop().call_soon(self._greet_unconnected)
 
-    def _restart_strangers(self) -> None:
+    def _greet_unconnected(self) -> None:
         for node_id in list(self._peers):
             self._greet_again(node_id)
 
@@ -461,13 +461,13 @@ class PeerNetwork:
             return
         self._set_deadline(stream)
         if stream.dialled_id is None:
-            self._strangers[stream] = None
-            if len(self._strangers) > self._limits.unidentified_count_max:
-                # Drop the oldest stranger.  Peers greet at once, and silent connections must not
+            self._unidentified[stream] = None
+            if len(self._unidentified) > self._limits.unidentified_count_max:
+                # Drop the oldest.  Peers greet at once, and silent connections must not
                 # keep the peers out.
                 self.counters["strangers_evicted"] += 1
-                self._drop(next(iter(self._strangers)))
-            if stream in self._strangers:
+                self._drop(next(iter(self._unidentified)))
+            if stream in self._unidentified:
                 problem = self._network.identity_problem(stream.transport, None)
                 if problem is not None:
                     self._refuse(stream, problem, "no node")
@@ -561,7 +561,7 @@ class PeerNetwork:
         peer = self._peer(hello.node_id)
         peer.hello = hello
         stream.node_id = hello.node_id
-        self._strangers.pop(stream, None)
+        self._unidentified.pop(stream, None)
         if stream.own is None:
             stream.write(self._greet(stream))
             losers = peer.pairing.answer(stream)
@@ -726,7 +726,7 @@ class PeerNetwork:
     def _retire(self, stream: Stream) -> None:
         """Deliver nothing more from this stream, and tell the owner if it was open."""
         stream.connection.close()
-        self._strangers.pop(stream, None)
+        self._unidentified.pop(stream, None)
         peer = self._peer_of(stream)
         if peer is None:
             return
@@ -761,7 +761,7 @@ class PeerNetwork:
     # --- peers -----------------------------------------------------------------------------------
 
     def _peer_of(self, stream: Stream) -> Peer | None:
-        return self._peers.get(stream.node_id or stream.dialled_id or STRANGER)
+        return self._peers.get(stream.node_id or stream.dialled_id or UNIDENTIFIED)
 
     def _peer(self, node_id: str) -> Peer:
         if node_id in self._peers:
@@ -810,7 +810,7 @@ class PeerNetwork:
 
     def _log_throttled(self, level: int, event: str, stream: Stream, problem: str) -> None:
         peer = self._peer_of(stream)
-        name = peer.node_id if peer else STRANGER
+        name = peer.node_id if peer else UNIDENTIFIED
         self._log_throttle.log(level, event, name, problem, stream.address)
 
 

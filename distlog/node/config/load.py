@@ -280,7 +280,9 @@ def _check_beginning(config: ServeConfig, given: Iterable[str]) -> None:
     if len(ways) > 1:
         problem = "exclude each other: give one of them"
         raise ConfigurationInvalid(" and ".join(ways), problem)
-    is_found = config.discovery.backend.finds_strangers and not (config.peers or config.bootstrap)
+    is_found = config.discovery.backend.works_before_joining and not (
+        config.peers or config.bootstrap
+    )
     joins = config.join is not None or is_found
     if joins and "node_id" not in given:
         flag = "--join" if config.join is not None else f"--discovery {config.discovery}"

@@ -48,7 +48,7 @@ class EmbeddedNode:
     def __init__(self, node: Node, services: Services, worker: ThreadWorker) -> None:
         """Wrap the parts of a node.  Callers use `open` instead."""
         # The entry in OPENED; None until the node has started.
-        self._place: tuple[int, str] | None = None
+        self._opened_key: tuple[int, str] | None = None
         self._node = node
         self._services = services
         self._worker = worker
@@ -60,20 +60,20 @@ class EmbeddedNode:
         Raises DataDirectoryInUse, DataDirectoryUnusable, StorageFull, and the other errors of a
         starting node.
         """
-        place = (os.getpid(), os.path.realpath(path))  # noqa: ASYNC240
-        OPENED.append(place)
+        key = (os.getpid(), os.path.realpath(path))  # noqa: ASYNC240
+        OPENED.append(key)
         try:
             opened = await cls._start(path, durability)
         except BaseException as error:
-            OPENED.remove(place)
-            if isinstance(error, DataDirectoryInUse) and place in OPENED:
+            OPENED.remove(key)
+            if isinstance(error, DataDirectoryInUse) and key in OPENED:
                 holder = (
                     "another distlog.open of this process: share its client, also between "
                     "threads, or close it first"
                 )
                 raise DataDirectoryInUse(error.path, holder) from None
             raise
-        opened._place = place
+        opened._opened_key = key
         return opened
 
     @classmethod
@@ -130,8 +130,8 @@ class EmbeddedNode:
             with suppress(DistlogError):
                 self._node.close_files()
         self._worker.close()
-        if self._place is not None:
-            OPENED.remove(self._place)
+        if self._opened_key is not None:
+            OPENED.remove(self._opened_key)
         if failure is not None:
             raise failure
 

@@ -163,8 +163,8 @@ class Formation:
             elif self.agreement is not None and hello.cluster_id:
                 self.agreement.found(hello.cluster_id)
             elif self.agreement is not None:
-                said = FormationProposal(hello.proposal, hello.agreed)
-                self.agreement.hear(hello.node_id, hello.directory_id, said)
+                proposal = FormationProposal(hello.proposal, hello.agreed)
+                self.agreement.hear(hello.node_id, hello.directory_id, proposal)
                 voters = self.agreement.outcome()
                 self.configuration = Configuration.form(voters) if voters else None
         elif hello.cluster_id:
@@ -275,7 +275,7 @@ class Agreement:
         # Larger ids are not needed, and their number is unbounded.
         self._heard = {**proposal.voters, node_id: directory_id}
         # Node id -> the directory id and the proposal in that node's latest hello.
-        self._said: dict[str, tuple[str, FormationProposal]] = {}
+        self._proposals: dict[str, tuple[str, FormationProposal]] = {}
         # The addresses that did not answer in the last search; None before the first search.
         # A cluster may exist at any of them.
         self._silent: tuple[str, ...] | None = None
@@ -295,7 +295,7 @@ class Agreement:
         if not self.takes_unlisted and node_id not in self._heard:
             return
         self._heard[node_id] = directory_id
-        self._said[node_id] = (directory_id, proposal)
+        self._proposals[node_id] = (directory_id, proposal)
         try:
             self._advance()
         finally:
@@ -326,8 +326,8 @@ class Agreement:
         if not self.proposal.is_agreed or self._node_id not in self.proposal.voters:
             return None
         is_complete = all(
-            said is not None and said.is_agreed and said.voters == self.proposal.voters
-            for said in self._said_by_others()
+            proposal is not None and proposal.is_agreed and proposal.voters == self.proposal.voters
+            for proposal in self._proposals_of_others()
         )
         return self.proposal.voters if is_complete else None
 
@@ -348,8 +348,8 @@ class Agreement:
             return f"{', '.join(self.proposal.names)} to form the cluster, which it then joins"
         waiting = [
             f"{each} with data directory {self.proposal.voters[each]}"
-            for each, said in zip(self._others(), self._said_by_others(), strict=True)
-            if said is None or said.voters != self.proposal.voters or not said.is_agreed
+            for each, proposal in zip(self._others(), self._proposals_of_others(), strict=True)
+            if proposal is None or proposal.voters != self.proposal.voters or not proposal.is_agreed
         ]
         return f"{', '.join(waiting)} to agree"
 
@@ -371,7 +371,7 @@ class Agreement:
         kept = {*sorted(self._heard)[: self.expect], self._node_id}
         self._heard = {each: self._heard[each] for each in sorted(kept)}
         kept |= self.proposal.voters.keys()
-        self._said = {each: self._said[each] for each in self._said if each in kept}
+        self._proposals = {each: self._proposals[each] for each in self._proposals if each in kept}
 
     def _propose(self, proposal: FormationProposal) -> None:
         self._write(proposal)
@@ -383,8 +383,8 @@ class Agreement:
 
     def _all_propose_it(self) -> bool:
         return self._node_id in self.proposal.voters and all(
-            said is not None and said.voters == self.proposal.voters
-            for said in self._said_by_others()
+            proposal is not None and proposal.voters == self.proposal.voters
+            for proposal in self._proposals_of_others()
         )
 
     def _is_void(self) -> bool:
@@ -392,20 +392,20 @@ class Agreement:
         own = self.proposal.names
         return any(
             # A proposal of another size comes from a node that was restarted with another --expect.
-            said is not None and len(said.names) == len(own) and said.names < own
-            for said in self._said_by_others()
+            proposal is not None and len(proposal.names) == len(own) and proposal.names < own
+            for proposal in self._proposals_of_others()
         )
 
     def _others(self) -> list[str]:
         return [each for each in self.proposal.names if each != self._node_id]
 
-    def _said_by_others(self) -> list[FormationProposal | None]:
+    def _proposals_of_others(self) -> list[FormationProposal | None]:
         """Return the latest proposal of each other proposed voter.
 
         The entry is None for a voter that has sent no proposal under the proposed directory id.
         """
         found = []
         for each in self._others():
-            directory_id, said = self._said.get(each, ("", NOTHING))
-            found.append(said if directory_id == self.proposal.voters[each] else None)
+            directory_id, proposal = self._proposals.get(each, ("", NOTHING))
+            found.append(proposal if directory_id == self.proposal.voters[each] else None)
         return found

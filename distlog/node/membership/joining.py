@@ -115,7 +115,7 @@ class JoinProcess:
         elif self._formation.agreement is not None:
             finder = self._make_finder()
             self._log_missing()
-            if self._settings.discovery.backend.finds_strangers:
+            if self._settings.discovery.backend.works_before_joining:
                 # React to each change of the view.  Otherwise new nodes in the view could agree
                 # before the next search ends, and miss a member that appeared together with them.
                 self._discovery.changed.append(lambda: self._discovery_finished(self._answers))
@@ -134,8 +134,8 @@ class JoinProcess:
         if clusters and self._formation.joins and not self._settings.join:
             return [f"a member in --join, because discovery finds the clusters {clusters}"]
         if self._formation.joins and self._formation.agreement is None:
-            places = [address_text(host, port) for host, port in self._settings.join]
-            return [", ".join(places) or "a member that discovery finds"]
+            addresses = [address_text(host, port) for host, port in self._settings.join]
+            return [", ".join(addresses) or "a member that discovery finds"]
         return self._formation.missing()
 
     def arrived(self) -> None:
@@ -189,7 +189,7 @@ class JoinProcess:
     def _make_finder(self) -> NodeFinder:
         return NodeFinder(
             self._settings.node_id,
-            self._discovery.places,
+            self._discovery.candidate_addresses,
             self._interfaces.ask_node,
             self._known_peers.peers,
             self._interfaces.random,
@@ -240,8 +240,8 @@ class JoinProcess:
         spare: list[str] = []
         unanswered = self._discovery.unanswered()
         seeds = settings.discovery.serf.join
-        required += [place for place in unanswered if place not in seeds]
-        silent_seeds = [place for place in unanswered if place in seeds]
+        required += [address for address in unanswered if address not in seeds]
+        silent_seeds = [address for address in unanswered if address in seeds]
         for listed, silent in ((settings.join, self._unreached(answers)), (seeds, silent_seeds)):
             if len(listed) > settings.expect:
                 spare += silent
@@ -279,7 +279,7 @@ class JoinProcess:
             for node in seen.values()
             if node.description.cluster_id and node.status is not Liveness.LEFT
         ]
-        if self._settings.discovery.backend.finds_strangers:
+        if self._settings.discovery.backend.works_before_joining:
             # Discovery notices a partition late.  Meanwhile, the empty nodes behind the partition
             # may form a cluster.
             answered = {node.node_id for node in self._of_own_shard(answers)}
@@ -374,7 +374,7 @@ class JoinRequester:
                 if not problem:
                     failure_count = 0
                     # Send a new hello to members that did not know this node before.
-                    self._peers.restart_strangers()
+                    self._peers.greet_unconnected()
                     await asyncio.sleep(GREETING_DELAY_S)
                     break
                 delay_s = min(DELAY_MAX_S, DELAY_MIN_S * 2.0 ** min(failure_count, 10))
@@ -400,8 +400,8 @@ class JoinRequester:
                 members = await self._ask_members(address)
         except (DistlogError, OSError) as error:
             return _problem_of(error)
-        places = {each: host_and_port(text) for each, text in members.items()}
-        reachable = {each: place for each, place in places.items() if place is not None}
+        parsed = {each: host_and_port(text) for each, text in members.items()}
+        reachable = {each: host_port for each, host_port in parsed.items() if host_port is not None}
         if not reachable:
             return (
                 "that node knows no member with a peer address: start the first node with "
@@ -412,8 +412,8 @@ class JoinRequester:
         if found != self._found:
             self._found = found
             logger.info("asking the members to join members=%s", found)
-        for node_id, place in reachable.items():
-            self._peers.locate(node_id, place)
+        for node_id, host_port in reachable.items():
+            self._peers.locate(node_id, host_port)
         return ""
 
 
@@ -486,9 +486,9 @@ class NodeFinder:
         found = await self._ask(address)
         if found is None or found.node_id in self._peers.connected_ids:
             return found
-        place = host_and_port(found.peer_address)
-        if place is not None:
-            self._peers.locate(found.node_id, place)
+        host_port = host_and_port(found.peer_address)
+        if host_port is not None:
+            self._peers.locate(found.node_id, host_port)
             # The other node may know this node by now.
             self._peers.greet_again(found.node_id)
         return found

@@ -398,11 +398,11 @@ class KnownPeers:
 
     def invite(self, node_id: str, peer_address: str) -> None:
         """Connect to a node that should join.  Raises InvalidRequest for an invalid address."""
-        place = host_and_port(peer_address)
-        if place is None:
+        host_port = host_and_port(peer_address)
+        if host_port is None:
             problem = f"must be HOST:PORT, not {peer_address!r}"
             raise InvalidRequest(field="peer_address", problem=problem)
-        self.peers.locate(node_id, place)
+        self.peers.locate(node_id, host_port)
 
     def dial_discovered(self) -> None:
         """Dial members at the addresses that discovery sees now."""
@@ -410,18 +410,18 @@ class KnownPeers:
         if replica is None:
             return
         for node_id in replica.configuration.members:
-            place = host_and_port(self.discovered.addresses_of(node_id).peer)
-            if place is not None:
-                self.peers.locate(node_id, place)
+            host_port = host_and_port(self.discovered.addresses_of(node_id).peer)
+            if host_port is not None:
+                self.peers.locate(node_id, host_port)
 
     def members_changed(self, newest: Configuration, committed: Configuration) -> None:
         """Dial the present members, and disconnect those whose removal is committed."""
         own_id = self._settings.node_id
         for node_id in newest.members:
             found = self.discovered.addresses_of(node_id)
-            place = host_and_port(found.peer or newest.addresses_of(node_id).peer)
-            if place is not None and node_id != own_id:
-                self.peers.locate(node_id, place)
+            host_port = host_and_port(found.peer or newest.addresses_of(node_id).peer)
+            if host_port is not None and node_id != own_id:
+                self.peers.locate(node_id, host_port)
         for node_id, directory_id in committed.removed:
             if newest.directory_of(node_id) is None:
                 self.peers.forget(node_id)

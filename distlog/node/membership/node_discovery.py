@@ -277,7 +277,7 @@ class NodeDiscovery:
         cluster_ids = self.backend.cluster_ids()
         return ", ".join(sorted(cluster_ids)) if len(cluster_ids) > 1 else ""
 
-    def places(self) -> Sequence[tuple[str, int]]:
+    def candidate_addresses(self) -> Sequence[tuple[str, int]]:
         """Return the client addresses of nodes that may belong to, or form, this node's cluster."""
         if self.ambiguous_clusters():
             return self.client_addresses()
@@ -286,7 +286,7 @@ class NodeDiscovery:
         return list(dict.fromkeys((*self._settings.join, *(each for each in found if each))))
 
     def unanswered(self) -> Sequence[str]:
-        """Return the places at which the backend may have missed a node.
+        """Return the addresses at which the backend may have missed a node.
 
         Call this after the start.
         """
@@ -321,8 +321,8 @@ class NodeDiscovery:
                     "found no member to join: start one, or correct --discovery problem=%s",
                     problem,
                 )
-        places = [host_and_port(each.client_address) for each in members]
-        found = (place for place in places if place is not None)
+        addresses = [host_and_port(each.client_address) for each in members]
+        found = (address for address in addresses if address is not None)
         return list(dict.fromkeys((*self._settings.join, *found)))
 
     def _forget_removed(self) -> None:

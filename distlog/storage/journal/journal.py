@@ -249,7 +249,7 @@ class Journal:
         if len(self._table) and entry.raft_index != self._table.end:
             raise ValueError(f"entry {entry.raft_index} follows entry {self._table.end - 1}")
         size = HEADER.size + len(entry.payload)
-        self._table.append(entry, EntryPlace(operation.file_sequence, operation.position, size))
+        self._table.append(entry, EntryLocation(operation.file_sequence, operation.position, size))
         self.first_index = self.first_index or entry.raft_index
         self.last_index = entry.raft_index
         self._table.evict(self._cache_size_max, self._table.end)
@@ -311,9 +311,9 @@ class Journal:
         assert self.first_index <= raft_index <= self.last_index
         entry = self._table.chunks[raft_index >> CHUNK_BITS].entries[raft_index & CHUNK_MASK]
         if entry is None:
-            place = self._table.place(raft_index)
+            location = self._table.location(raft_index)
             term = self._table.term(raft_index)
-            entry = self._reader.read(raft_index, term, place)
+            entry = self._reader.read(raft_index, term, location)
         return entry
 
     def entries(
@@ -339,8 +339,8 @@ class Journal:
         """Append an entry after the last one.  An empty journal accepts any index from 1."""
         assert len(payload) <= PAYLOAD_SIZE_MAX
         assert raft_index == self._table.end or (raft_index > 0 and not len(self._table))
-        place = self._enqueue(Queued(OperationKind.ENTRY, raft_index, term, payload))
-        self._table.append(JournalEntry(payload, raft_index, term), place)
+        location = self._enqueue(Queued(OperationKind.ENTRY, raft_index, term, payload))
+        self._table.append(JournalEntry(payload, raft_index, term), location)
         self.first_index = self.first_index or raft_index
         self.last_index = raft_index
 
@@ -391,8 +391,8 @@ class Journal:
         self.vote = vote
         self.vote_sequence = self.sequence
 
-    def _enqueue(self, operation: Queued) -> EntryPlace:
-        """Queue an operation under the next sequence, and return its place in the file."""
+    def _enqueue(self, operation: Queued) -> EntryLocation:
+        """Queue an operation under the next sequence, and return its location in the file."""
         tail = self._tail
         if tail is None or self._position >= self._file_size_max:
             tail = self._begin_file()
@@ -400,12 +400,12 @@ class Journal:
             self.queue.append(PendingWrite(tail, self._position, self.sequence + 1, []))
         self.sequence += 1
         self.queue[-1].operations.append(operation)
-        place = EntryPlace(
+        location = EntryLocation(
             tail.first_sequence, self._position, HEADER.size + len(operation.payload)
         )
         self._position += operation_size(len(operation.payload))
         self._grow(tail, self._position)
-        return place
+        return location
 
     def _grow(self, file: JournalFile, size: int) -> None:
         """Count a file with at least `size` bytes."""
@@ -517,7 +517,7 @@ class Journal:
 
         The entry must exist.
         """
-        first_sequence = self._table.place(raft_index).file_sequence
+        first_sequence = self._table.location(raft_index).file_sequence
         return sum(file.size for file in self._files if file.first_sequence >= first_sequence)
 
     def index_within(self, size_max: int) -> int:
@@ -535,7 +535,7 @@ class Journal:
             first_sequence = file.first_sequence
         entries = range(self._table.first, self._table.end)
         number = bisect_left(
-            entries, first_sequence, key=lambda index: self._table.place(index).file_sequence
+            entries, first_sequence, key=lambda index: self._table.location(index).file_sequence
         )
         return entries[min(number, len(entries) - 1)]
 
@@ -552,7 +552,7 @@ class Journal:
         # earlier truncation.
         # Once the entry is durable, so are the term and vote at the start of its file.
         may_remove = raft_index <= self.durable_index
-        oldest_needed = self._table.place(raft_index).file_sequence if may_remove else 0
+        oldest_needed = self._table.location(raft_index).file_sequence if may_remove else 0
         self._table.drop_before(raft_index)
         self._ends_moved()
         files = self._files
@@ -765,7 +765,7 @@ class JournalEntry(NamedTuple):
     term: int
 
 
-class EntryPlace(NamedTuple):
+class EntryLocation(NamedTuple):
     """The location of an entry's operation on disk."""
 
     # The file, by the sequence of its first operation.
@@ -807,7 +807,7 @@ class EntryTable:
     def __len__(self) -> int:
         return self.end - self.first
 
-    def append(self, entry: JournalEntry, place: EntryPlace) -> None:
+    def append(self, entry: JournalEntry, location: EntryLocation) -> None:
         """Add the entry at index `end`.  An empty table accepts any index."""
         raft_index = entry.raft_index
         if self.first == self.end:
@@ -821,7 +821,7 @@ class EntryTable:
             self.chunks[raft_index >> CHUNK_BITS] = chunk
         row = raft_index & CHUNK_MASK
         chunk.terms[row] = entry.term
-        chunk.files[row], chunk.positions[row], chunk.sizes[row] = place
+        chunk.files[row], chunk.positions[row], chunk.sizes[row] = location
         chunk.entries[row] = entry
         size = len(entry.payload) + ENTRY_OVERHEAD
         chunk.cached_size += size
@@ -832,11 +832,11 @@ class EntryTable:
         assert self.first <= raft_index < self.end
         return self.chunks[raft_index >> CHUNK_BITS].terms[raft_index & CHUNK_MASK]
 
-    def place(self, raft_index: int) -> EntryPlace:
+    def location(self, raft_index: int) -> EntryLocation:
         assert self.first <= raft_index < self.end
         chunk = self.chunks[raft_index >> CHUNK_BITS]
         row = raft_index & CHUNK_MASK
-        return EntryPlace(chunk.files[row], chunk.positions[row], chunk.sizes[row])
+        return EntryLocation(chunk.files[row], chunk.positions[row], chunk.sizes[row])
 
     def truncate(self, end: int) -> None:
         """Forget the entries from `end` on; all entries if `end` lies before the first."""
@@ -899,18 +899,21 @@ class EntryReader:
         # By file_sequence, least recently used first.
         self._files: dict[int, DiskFile] = {}
 
-    def read(self, raft_index: int, term: int, place: EntryPlace) -> JournalEntry:
-        """Return the entry at `place`.  Raises CorruptJournal if it is damaged or another entry."""
-        data = self._file(place.file_sequence).read_at(place.position, place.size)
-        operation = decode_operation(data, 0, place.file_sequence, place.position)
+    def read(self, raft_index: int, term: int, location: EntryLocation) -> JournalEntry:
+        """Return the entry at `location`.
+
+        Raises CorruptJournal if that entry is damaged, or has another index or term.
+        """
+        data = self._file(location.file_sequence).read_at(location.position, location.size)
+        operation = decode_operation(data, 0, location.file_sequence, location.position)
         if isinstance(operation, str):
             problem = f"entry {raft_index} cannot be read back: {operation}"
         elif (operation.raft_index, operation.term) != (raft_index, term):
             problem = f"entry {operation.raft_index} is where entry {raft_index} was written"
         else:
             return JournalEntry(operation.payload, raft_index, term)
-        path = file_path(self._directory, place.file_sequence)
-        raise CorruptJournal(path, place.position, problem)
+        path = file_path(self._directory, location.file_sequence)
+        raise CorruptJournal(path, location.position, problem)
 
     def forget(self, file_sequence: int) -> None:
         """Close a file that is going to be removed."""

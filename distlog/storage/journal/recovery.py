@@ -262,11 +262,11 @@ def durable_sequence_in(tail: bytes, sequence: int) -> int:
         return 0
     # Item i of each array is the field of a header that would start at slot i.
     halves = np.frombuffer(tail, dtype="<u4", count=2 * slots).reshape(slots, 2)
-    words = np.frombuffer(tail, dtype="<u8", count=slots)
+    uint64s = np.frombuffer(tail, dtype="<u8", count=slots)
     sizes = halves[:candidate_count, 0]
     kinds = halves[1 : 1 + candidate_count, 1]
-    sequences = words[2 : 2 + candidate_count]
-    durable = words[3 : 3 + candidate_count]
+    sequences = uint64s[2 : 2 + candidate_count]
+    durable = uint64s[3 : 3 + candidate_count]
     sequence_max = np.arange(candidate_count, dtype=np.uint64) * ALIGNMENT // HEADER.size
     sequence_max += sequence + 1
     plausible = (

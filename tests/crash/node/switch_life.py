@@ -12,7 +12,7 @@ from random import Random
 
 from distlog.base.disk import Disk
 from distlog.cluster.replica.checkpoints import Recovered
-from distlog.cluster.snapshot.install import open_state, put_in_place
+from distlog.cluster.snapshot.install import commit_snapshot, open_state
 from distlog.errors import DistlogError
 from distlog.records.block import Block
 from distlog.state.checkpoint import CheckpointImage, read_checkpoint, write_checkpoint
@@ -79,7 +79,7 @@ class SwitchLife:
     """The workload.  The disk's hook can interrupt `live` anywhere."""
 
     def __init__(
-        self, through: Through = lambda disk: disk, put: Callable[..., None] = put_in_place
+        self, through: Through = lambda disk: disk, put: Callable[..., None] = commit_snapshot
     ) -> None:
         self.disk = SimulatedDisk()
         self.through = through

@@ -104,11 +104,11 @@ def test_stale_staged_segment_replaces_no_longer_one_of_the_node() -> None:
 
     def with_leftovers(incoming: Incoming, path: str, image: Any, listings: Any, **options: Any):
         listing = listings[ORDERS][0]
-        assert incoming.take_place(ORDERS, listing)
+        assert incoming.replace_segment(ORDERS, listing)
         for suffix in SUFFIXES:
             staged = segment_path(incoming.staged_path(ORDERS), listing.base_offset, suffix)
             incoming.disk.open(staged, create=True).close()
-        switch.put_in_place(incoming, path, image, listings, **options)
+        switch.commit_snapshot(incoming, path, image, listings, **options)
 
     life = SwitchLife(put=with_leftovers)
     life.live(0)
@@ -125,7 +125,7 @@ def test_install_without_marker_is_found(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_segments_moved_too_early_are_found() -> None:
     def early(incoming: Incoming, checkpoint_path: str, *rest: Any, **options: Any) -> None:
         switch._link_staged(incoming, incoming.disk)
-        switch.put_in_place(incoming, checkpoint_path, *rest, **options)
+        switch.commit_snapshot(incoming, checkpoint_path, *rest, **options)
 
     with pytest.raises(AssertionError):
         cut_some(lambda: SwitchLife(put=early))

@@ -37,8 +37,8 @@ def test_output_is_appended_and_status_returned(
     assert run_shell("echo three; echo; kill -9 $$", output) == -signal.SIGKILL
     assert output.read_text() == "one\ntwo\nthree\n\n"
     assert stat.S_IMODE(output.stat().st_mode) == 0o600
-    assert SystemPrograms().last_words(str(output)) == "three"
-    assert SystemPrograms().last_words(str(tmp_path / "none")) == ""
+    assert SystemPrograms().last_output_line(str(output)) == "three"
+    assert SystemPrograms().last_output_line(str(tmp_path / "none")) == ""
 
 
 def test_unrunnable_program_ends_at_once(tmp_path: Path) -> None:
@@ -47,7 +47,7 @@ def test_unrunnable_program_ends_at_once(tmp_path: Path) -> None:
         return await running.wait()
 
     assert asyncio.run(run()) != 0
-    assert "No such file" in SystemPrograms().last_words(str(tmp_path / "output"))
+    assert "No such file" in SystemPrograms().last_output_line(str(tmp_path / "output"))
 
 
 def test_program_ignoring_sigterm_is_killed(

@@ -395,8 +395,8 @@ class ManagedAgent:
 
     def _end_of(self, status: int) -> AgentFailed:
         how = f"was ended by signal {-status}" if status < 0 else f"has ended with status {status}"
-        words = self._programs.last_words(self.output_path)
-        return AgentFailed(f"{how}, its last line: {words!r}", self.output_path)
+        last_line = self._programs.last_output_line(self.output_path)
+        return AgentFailed(f"{how}, its last line: {last_line!r}", self.output_path)
 
     @property
     def _configuration_path(self) -> str:

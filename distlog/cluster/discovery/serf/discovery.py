@@ -201,9 +201,9 @@ class SerfDiscovery(DiscoveryBase):
     # --- The view --------------------------------------------------------------------------------
 
     @property
-    def stranger_count(self) -> int:
+    def non_node_count(self) -> int:
         """Return the number of gossip members that are not nodes."""
-        return self._found.stranger_count
+        return self._found.non_node_count
 
     @property
     def other_cluster_count(self) -> int:
@@ -241,7 +241,7 @@ class SerfDiscovery(DiscoveryBase):
         self._cluster_ids = clusters_of((*members, *self._overwritten), self._own)
         self._agent.keep_peers(self._found.addresses)
         for what, count, count_before in (
-            ("not a node", self._found.stranger_count, before.stranger_count),
+            ("not a node", self._found.non_node_count, before.non_node_count),
             ("of another cluster", self._found.other_cluster_count, before.other_cluster_count),
         ):
             if count != count_before:

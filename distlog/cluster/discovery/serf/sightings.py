@@ -36,7 +36,7 @@ class Sightings:
     # HOST:PORT of the agents of other live nodes, sorted.
     addresses: list[str] = field(default_factory=list)
     # The ignored members without tags of distlog.
-    stranger_count: int = 0
+    non_node_count: int = 0
     # The ignored nodes of another cluster.
     other_cluster_count: int = 0
 
@@ -51,7 +51,7 @@ def sightings_of(members: Iterable[AgentMember], own: TaggedNode) -> Sightings:
     for member in members:
         node = node_of(member.tags)
         if node is None:
-            found.stranger_count += 1
+            found.non_node_count += 1
             continue
         theirs = node.description
         if theirs.shard != ours.shard:

@@ -148,7 +148,7 @@ def test_many_hellos_use_bounded_memory() -> None:
     for number in range(1000):
         tell(f"c{number:03}", node, NOTHING)
     assert len(node._heard) <= 4
-    assert len(node._said) <= 4
+    assert len(node._proposals) <= 4
     tell("a", node, NOTHING)
     assert list(node.proposal.voters) == ["a", "b", "c000"]
 

@@ -11,7 +11,7 @@ import pytest
 
 from distlog.cluster.transport.dialling import Backoff, Dialler
 from distlog.cluster.transport.limits import PeerLimits
-from distlog.cluster.transport.log_throttle import STRANGER, LogThrottle
+from distlog.cluster.transport.log_throttle import UNIDENTIFIED, LogThrottle
 from tests.support.discovery_worlds import pass_time
 from tests.support.peer_nodes import World, simulate
 from tests.support.running import run_by
@@ -166,9 +166,9 @@ def test_repeated_refusals_ignore_the_source_port(caplog: pytest.LogCaptureFixtu
     for second in range(59):
         clock.now = second
         problem = ("n4: wiped", "n5: wiped")[second % 2]
-        complaints.log(logging.WARNING, "refused", STRANGER, problem, f"[::1]:{5000 + second}")
+        complaints.log(logging.WARNING, "refused", UNIDENTIFIED, problem, f"[::1]:{5000 + second}")
     clock.now = 59
-    complaints.log(logging.WARNING, "refused", STRANGER, "n4: wiped", "[::2]:5000")
+    complaints.log(logging.WARNING, "refused", UNIDENTIFIED, "n4: wiped", "[::2]:5000")
     assert [each.partition("problem=")[2] for each in caplog.messages] == [
         "[::1]:5000: n4: wiped",
         "[::1]:5001: n5: wiped",
@@ -181,7 +181,7 @@ def test_strangers_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None
     complaints = LogThrottle(clock)
     for number in range(10_000):
         clock.now = number / 1000
-        complaints.log(logging.WARNING, "peer refused", STRANGER, f"10.0.0.{number}: garbage")
+        complaints.log(logging.WARNING, "peer refused", UNIDENTIFIED, f"10.0.0.{number}: garbage")
     assert len(caplog.records) == 10
 
 

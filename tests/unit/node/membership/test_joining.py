@@ -31,7 +31,7 @@ class Peers:
     def locate(self, node_id: str, address: tuple[str, int]) -> None:
         self.located[node_id] = address
 
-    def restart_strangers(self) -> None:
+    def greet_unconnected(self) -> None:
         self.greeted += 1
 
 

@@ -97,7 +97,7 @@ class FakeMachine:
     def limit_output(self, path: str) -> None:
         pass
 
-    def last_words(self, path: str) -> str:
+    def last_output_line(self, path: str) -> str:
         return "its last words"
 
     def free_port(self, host: str) -> int:

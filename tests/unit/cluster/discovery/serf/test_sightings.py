@@ -87,7 +87,7 @@ def test_strangers_and_other_clusters_are_counted() -> None:
     members = [stranger, member("n2", 1, cluster_id="another"), member("n3", 1, cluster_id="")]
     found = sightings_of(members, OWN)
     assert list(found.nodes) == ["n3"]
-    assert (found.stranger_count, found.other_cluster_count) == (1, 1)
+    assert (found.non_node_count, found.other_cluster_count) == (1, 1)
     nobody_yet = replace(OWN, description=replace(OWN.description, cluster_id=""))
     assert list(sightings_of(members, nobody_yet).nodes) == ["n2", "n3"]
 
