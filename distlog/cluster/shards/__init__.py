@@ -1,12 +1,17 @@
 """Joins several Raft groups into one cluster.  state/shards/ has the replicated part.
 
+In this package, a *group* is a Raft group, unless it is called a consumer group.  The cluster
+metadata names the group that serves each shard, and a *replacement* gives a shard another group.
+An *image* is a full copy of the cluster metadata.
+
     the controller's leader                               a data shard's leader
     publisher.py   <- Poll(last applied metadata record)  fetcher.py
                    -- the next metadata records ------->  proposes `ApplyMetadata` for each
 
     shards.py      what the rest of a node knows about the shards: `ReplicatedLog.shards`
     states.py      the states of a shard, and their rights; own_state.py gathers the facts
-    gate.py        admits commands, and lets them wait for the shards that contacts.py hears
+    gate.py        admits commands, and waits until the shards have applied their metadata
+    contacts.py    remembers the polls of each data shard
     placement.py   chooses the shards of new partitions
     usage.py       measures a shard's free space and writes, which its polls report
     owners.py      asks other shards about their partitions
@@ -33,20 +38,22 @@ The states of one Raft group:
     any state ------ `distlog recover`, `distlog restore` -----> RECOVERED, RESTORED
     any state ------ learns of its replacement or removal -----> RETIRED
 
-A data shard is stalled while it cannot apply metadata.  The controller is stalled while a group
-that it does not list shows it newer metadata.
+A data shard is stalled while it cannot apply metadata.  The controller is stalled while an unlisted
+group has newer metadata than the controller.
 
 Invariants:
-- A group that has lost a metadata record which the other side has seen fences itself, until
-  `distlog recover`.  Only a registered group's poll is proof, after a read barrier on the side
-  that lacks the record.  Silence never is, and no group fences another.
-- While either side takes writes, a no-op record follows them every 2 s.  So a rollback shows.
+- A group fences itself if it has lost a metadata record that the other side has seen.  It stays
+  fenced until `distlog recover`.  Only the poll of a registered group proves such a loss, and the
+  side that lacks the record first passes a read barrier.  Silence proves nothing, and no group
+  fences another.
+- While either side takes writes, the controller publishes a no-op record every 2 s.  A rollback
+  loses these records too, so the other side notices it.
 - The controller answers a client only after the shards concerned have applied the metadata.  A
-  retry waits, too, also if its answer is "exists" or "not found".
+  repeated request waits too, even if its answer is "exists" or "not found".
 - No append waits for another shard, except the first of a transaction.
 
 Fencing has three gaps (docs/decisions/0096-a-shard-fences-itself.md):
 - A loss of only the writes since the last no-op record goes unnoticed.
 - A shard that was rolled back serves while it cannot reach the other side.
-- A group that was replaced still acknowledges writes while it reaches no shard that knows of that.
+- A replaced group still acknowledges writes until it reaches a shard that knows of its replacement.
 """

@@ -20,7 +20,7 @@ SILENCE_S = 10.0
 # A poll *matches* if the metadata records that the shard has applied are a prefix of its metadata
 # log on the controller.  The shard then counts as in sync for this long.
 IN_SYNC_S = 2 * POLL_WAIT_S
-# How long a change waits for the shards that it does not concern.
+# A change of the metadata also waits for the shards that it does not concern, at most this long.
 PROPAGATION_WAIT_S = 1.0
 
 
@@ -61,7 +61,7 @@ class Contact:
     # The write counts of the controller and the shard at the last no-op record.  When they change,
     # the controller publishes another no-op record.
     covered_writes: tuple[int, ...] = ()
-    # The earliest time for that record.
+    # The earliest time for the next no-op record.
     no_op_due_at: float = 0.0
 
 
@@ -106,7 +106,8 @@ class Contacts:
             return
         contact.heard_at = self._clock.monotonic()
         state = reported_state(contact.log, poll)
-        # A shard that was rolled back has a lower term, and must still be heard.
+        # A poll with a lower term usually comes from a deposed leader.  But a shard that was rolled
+        # back also has a lower term, so keep such a poll if it reports a problem.
         is_deposed = contact.poll is not None and poll.term < contact.poll.term
         if not is_deposed or state is not ShardState.ACTIVE:
             contact.poll = poll
@@ -207,7 +208,7 @@ class Contacts:
             raise _not_applied(key, shards)
 
     async def await_propagation(self) -> None:
-        """Give the shards that are in reach a moment to apply all metadata records so far."""
+        """Wait briefly until the reachable shards have applied all published metadata records."""
         needed = [
             (self.of(shard), log.published)
             for shard, log in self._logs.items()

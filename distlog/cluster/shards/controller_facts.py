@@ -1,4 +1,7 @@
-"""The controller's facts outside the cluster metadata, which Kafka's tools ask any node for."""
+"""Facts that only the controller has, because they are not part of the cluster metadata.
+
+Kafka's tools ask any node for these facts, so a node of a data shard asks the controller.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
 """Holds the requests for moving partitions during a cutover, instead of refusing them.
 
 A refused client pauses longer each time, and sends its records again.  A held request gets its
-answer as soon as the cutover ends.  All requests share one time limit for each cutover, so a stuck
-move holds up neither the other partitions of a stream, nor the error that explains the wait.
+answer as soon as the cutover ends.
+
+Each cutover has one time limit, which all requests share.  After that limit, no request is held.
+So a stuck move does not block the other partitions of a stream, and clients soon get the error
+that explains the wait.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ class Cutovers:
             await self.hold([found.partition_id])
 
     async def hold(self, partition_ids: Iterable[int]) -> bool:
-        """Wait for the end of a cutover of any of these partitions.  Tell whether it has waited."""
+        """Wait for the end of a cutover of any of these partitions.  Return True after a wait."""
         cutover = self._current()
         if cutover is None or self.moving_ids.isdisjoint(partition_ids):
             return False

@@ -159,7 +159,11 @@ class MetadataFetcher:
         )
 
     async def _judge_difference(self, poll: Poll, reply: PollReply) -> None:
-        """Fence this group, or raise InvalidRequest, unless the poll was only out of date."""
+        """Handle the reply to a poll that does not match the controller's metadata log.
+
+        Fence this group if it has lost metadata records.  Otherwise raise InvalidRequest, unless
+        the poll was only out of date.
+        """
         await self._attachment.replica.reads.wait()
         applied = self._attachment.state.shards.applied
         if applied < reply.seen:
@@ -204,7 +208,10 @@ class MetadataFetcher:
 
 
 def _commands(poll: Poll, reply: PollReply) -> list[ApplyMetadata]:
-    """Return the commands for a reply.  Raises InvalidRequest if they would stop the nodes."""
+    """Return the commands that apply the metadata records of a reply.
+
+    Raises InvalidRequest if this version cannot decode a record: applying it would stop the nodes.
+    """
     records = reply.records or []
     try:
         for record in records:

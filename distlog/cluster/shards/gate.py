@@ -37,14 +37,15 @@ from distlog.state.transaction_commands import BeginTransaction, ProducerCommand
 
 # How long a request waits for shards to apply its metadata.  The ports' timeouts are longer.
 APPLY_WAIT_S = 5.0
-# The time for a call to the controller, beside the time that it waits there.
+# The time for a call to the controller, in addition to the time that the call waits there.
 ROUND_TRIP_S = 1.0
 RETRY_DELAY_S = 0.2
 
 # Takes a key, and the seconds to wait for its metadata records.
 AWAIT_RECORDS = Method("AwaitOrders", tuple[str, float], type(None))
 
-# The commands by which a group learns its state, or leaves it.  No client can cause one.
+# The commands that change the state of a group.  Every state admits them, and no client can cause
+# one.
 UPKEEP = (ApplyMetadata, TruncateMetadata, RegisterShards, RaiseLevel, Fence, Retire)
 
 
@@ -64,7 +65,8 @@ class ShardGate:
         is_plain = own.state is ShardState.ACTIVE and not own.is_sharded
         if is_plain or isinstance(command, UPKEEP):
             return
-        # A controller that was rolled back has forgotten some readers, and stalls its data shards.
+        # A trim of finished records needs current metadata.  A controller that was rolled back has
+        # forgotten some readers, and its data shards are stalled.
         needs_metadata = isinstance(command, TrimFinishedUpTo)
         if not own.serves_clients or (needs_metadata and not own.changes_metadata):
             raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
@@ -95,7 +97,10 @@ class ShardGate:
         raise ShardUnavailable(problem, RETRY_DELAY_S, shard=CONTROLLER)
 
     def _require_free(self, name: str) -> None:
-        """Keep the name of a deleted topic while a shard could acknowledge writes to that topic."""
+        """Raise ShardUnavailable if a shard has not yet deleted an earlier topic with this name.
+
+        That shard could still acknowledge writes to the deleted topic.
+        """
         if self._attachment.state.topic_by_name(name) is not None:
             return
         for shard in self.contacts.awaited(topic_key(name)):

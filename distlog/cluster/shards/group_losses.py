@@ -78,15 +78,16 @@ class Loss(NamedTuple):
 class History:
     """The recent trims of one partition, without a gap between them."""
 
-    # The earlier offsets were deleted at unknown times.
+    # The offsets before this one were deleted at unknown times.
     first_offset: int
     start_offset: int
-    # One past the last deleted record that readers could see, and the time of the trim; ascending.
+    # A pair for each trim, in ascending order: one past the last deleted record that readers could
+    # see, and the time of the trim.
     steps: list[tuple[int, int]] = field(default_factory=list)
 
     @property
     def records_end(self) -> int:
-        """The offsets from here to the start were aborted."""
+        """One past the last deleted record.  The offsets up to `start_offset` were aborted."""
         return self.steps[-1][0] if self.steps else self.first_offset
 
     def add(self, trim: Trim, now_ms: int) -> None:
@@ -124,7 +125,7 @@ class GroupLosses:
         self._skipped: dict[str, Loss] = {}
         # On a data shard, by partition id: the trims that shard 0 does not know yet.
         self._unreported: dict[int, Trim] = {}
-        # Whether there is a trim that no report has tried to carry.
+        # Whether a trim has happened since the last attempt to report.
         self._has_news = False
         self._reports = Job(clock, REPORT_INTERVAL_S)
         self._throttle = Throttle(WARN_INTERVAL_S)
@@ -222,7 +223,10 @@ class GroupLosses:
         self._has_news = True
 
     def tick(self, *, is_leader: bool) -> None:
-        """Report new trims at once: a slow consumer soon commits behind them.  Call this often."""
+        """Report new trims to shard 0.  Call this often.
+
+        A report must arrive before a slow consumer commits an offset beyond the deleted records.
+        """
         if not is_leader:
             self._unreported.clear()
         elif self._unreported:

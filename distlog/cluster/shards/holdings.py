@@ -23,7 +23,8 @@ class HeldCopy(msgspec.Struct, array_like=True, frozen=True):
     epoch: Count
     start_offset: Count
     next_offset: Count
-    # No offset below this one was used twice.
+    # The *safe end*.  After a rollback, a group may give lost offsets to other records.  That has
+    # not happened below this offset.
     safe_end: Count
 
 

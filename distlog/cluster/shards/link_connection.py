@@ -66,7 +66,7 @@ CLOSED_AT_ONCE = (
 
 
 class Link(asyncio.Protocol, ABC):
-    """Frames, the remote end's identity, and silence: the part that is equal at both ends."""
+    """The part that both ends share: it decodes frames, checks identity, and detects silence."""
 
     def __init__(self, network: Network, changed: Callable[[], None]) -> None:
         """Prepare a link.  It calls `changed` after a new Heartbeat, and when it has closed."""
@@ -159,7 +159,7 @@ class Link(asyncio.Protocol, ABC):
             self._announced = heartbeat
 
     def beat(self) -> None:
-        """Close the link if the remote end is silent.  The next `announce` sends in any case."""
+        """Close the link if the remote end is silent, and let `announce` repeat the Heartbeat."""
         self._announced = None
         self.beat_count += 1
         self._silent_beat_count += 1
@@ -179,7 +179,10 @@ class Link(asyncio.Protocol, ABC):
         return True
 
     def send_pipes_frame(self, payload: bytes) -> None:
-        """Send a frame of `pipes`, or else close: a call must not continue after a gap."""
+        """Send a frame of `pipes`.
+
+        Close the link if the frame does not fit, because a call must not continue after a gap.
+        """
         assert self._transport is not None
         # These frames need room even if other calls have used up UNSENT_SIZE_MAX.
         if self._transport.get_write_buffer_size() > 2 * UNSENT_SIZE_MAX:

@@ -31,7 +31,8 @@ from distlog.cluster.transport.handshake import (
 )
 from distlog.cluster.transport.limits import CONTROL
 
-# A greeting in a version of its own.  Releases without shards refuse it with a reason.
+# The first frame of a link.  It is a greeting whose protocol version differs from the one between
+# members, so releases without shards refuse it with a reason.
 OPENING = encode_frame(
     CONTROL,
     0,
@@ -49,7 +50,7 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     """The identity of the node at one end of a link."""
 
     shard: Unsigned
-    # The id of the node's own group.
+    # The id of the node's Raft group.
     cluster_id: Name
     node_id: Name
     # The id of shard 0 in the node's cluster metadata; "" while the node has no cluster metadata.
@@ -69,7 +70,7 @@ class ShardNode(msgspec.Struct, array_like=True, frozen=True):
     kafka_address: LongAddress = ""
     # The last Kafka addresses, for some seconds after the member was disconnected.
     lost_kafka_address: LongAddress = ""
-    # Within its own shard, a node knows only its own console.
+    # A node that describes its shard sets this only for itself, and "" for the other members.
     console_url: LongAddress = ""
     rack: NameOrNone = ""
     # Whether the member serves a share of all Kafka consumers as a follower.

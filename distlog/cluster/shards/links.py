@@ -129,7 +129,7 @@ class Links:
         self._loop = asyncio.get_running_loop()
         self._replica: Replica | None = None
         self._served: dict[str, ServedMethod] = {}
-        # By number.  The own shard is among them once this node has called its leader.
+        # By number.  This node's own shard is included once this node has called its leader.
         self._remotes: dict[int, RemoteShard] = {}
         self._incoming: list[IncomingLink] = []
         # For each shard, the beats in a row at which its leader was out of reach.
@@ -333,7 +333,7 @@ class Links:
 
     @property
     def has_views(self) -> bool:
-        """Whether each other shard has described itself, or this node has tried all its nodes."""
+        """Whether this node has a view of each other shard, or has tried all that shard's nodes."""
         remotes = (self._remotes.get(each) for each in self._metadata if each != self._shard)
         return all(remote is not None and remote.is_described_or_tried for remote in remotes)
 
@@ -474,8 +474,8 @@ class Links:
         NotLeader, NoLeader or ShuttingDown, the caller repeats the call.
 
         Args:
-            is_open: Unregistered groups may call and answer the method.  Its callers must serve it
-                too.
+            is_open: Whether unregistered groups may call and answer the method.  A calling node
+                must serve the method too, because it looks up this flag in its own table.
         """
         self._served[method.name] = ServedMethod(method.request_type, handler, is_open)
 

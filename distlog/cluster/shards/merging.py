@@ -1,9 +1,14 @@
 """Compares the copies of the cluster metadata after a recovery, and merges them for a new shard 0.
 
-The newest copy decides about users, rules, quotas, queues and settings.  A topic that it lacks
-stays if shard 0 knows it or a running shard stores it, unless a shard has deleted its records, or a
-newer topic has its name.  Of the copies that have known the latest shard 0, the one with the
-highest ownership epoch names a partition's owner.  schema_merging.py merges the schemas.
+The newest copy decides about users, rules, quotas, queues and settings.
+
+A topic that the newest copy lacks is kept if all of this holds:
+- shard 0 knows the topic, or a running shard stores it;
+- no shard has deleted the topic's records, or is about to;
+- no newer topic has the same name.
+
+The owner of a partition comes from the copy with the highest ownership epoch.  Only the copies that
+have known the latest shard 0 take part in that choice.  schema_merging.py merges the schemas.
 """
 
 from __future__ import annotations
@@ -39,7 +44,10 @@ from distlog.state.tables import State
 
 
 class ClusterMetadata:
-    """The changes of an image, with its topics by id and its shards by number."""
+    """A full copy of the cluster metadata, as the changes that build it.
+
+    It also has the topics by id, and the shards by number.
+    """
 
     def __init__(self, changes: Sequence[Change], version: int) -> None:
         self.changes = changes
@@ -70,7 +78,7 @@ class ClusterMetadata:
 
 
 class WaitingGroup:
-    """A registration request, with its cluster metadata decoded."""
+    """A Raft group that asks to become a shard: its request, and its decoded cluster metadata."""
 
     def __init__(self, request: RegistrationRequest, uploads: SchemaUploads) -> None:
         """Raises InvalidRequest if the cluster metadata is too large, or from a newer version."""
@@ -113,14 +121,17 @@ class WaitingGroup:
         ]
 
     def has_deleted(self, topic: PutTopic, ownership: OwnershipTable) -> bool:
-        """Tell whether a running shard lacks a partition that it must have been given."""
+        """Tell whether a running shard has applied the topic's creation, but no longer has it."""
         if self.registrant.is_new or topic.topic_id in self.copy.topics:
             return False
         newest = rank_of(self.request.newest_id)
         return any(rank_of(each) <= newest for each in self.own_ids(topic, ownership))
 
     def epochs_ahead(self, state: State) -> int:
-        """Compare the shard's epoch in this copy with shard 0's.  Each replacement raises it."""
+        """Return the shard's epoch in this group's copy, minus its epoch in shard 0's copy.
+
+        Each replacement of a shard raises its epoch.
+        """
         own = self.copy.shards.get(self.number)
         known = state.shards.by_number.get(self.number)
         return own.epoch - known.epoch if own and known else 0
@@ -136,10 +147,12 @@ class WaitingGroup:
         return own.cluster_id != known.cluster_id
 
     def lacks_safe_ends(self, state: State) -> bool:
-        """Tell whether the group went back to before its first no-op record, as to disks of 0.5.0.
+        """Tell whether the group may have reused offsets, and cannot know which ones.
 
-        It may have used offsets again since, and cannot know which ones.  A restored group has
-        taken no records.
+        The *safe end* of a partition is its end at the last no-op record.  No offset below it was
+        reused.  A group has no safe ends if it was rolled back to before its first no-op record,
+        for example to disks of 0.5.0.  A restored group needs none, because it has taken no
+        records.
         """
         if not self.registrant.is_new or self.request.safe_ends is not None:
             return False
@@ -154,7 +167,8 @@ class WaitingGroup:
         log = state.shards.metadata_logs.get(self.number)
         if log is None:
             return bool(self.copy.shards)
-        # A replacement restarts the list, so the numbers of an earlier group say nothing.
+        # Replacing a shard restarts its metadata log, so the record numbers of an earlier group
+        # cannot be compared with it.
         if not self.copy.shards or self.epochs_ahead(state) < 0:
             return False
         return self.registrant.applied >= log.truncated and not is_in_sync(state, self.registrant)
@@ -173,9 +187,9 @@ def is_newer(state: State, group: WaitingGroup) -> bool:
     log = state.shards.metadata_logs.get(group.number)
     if group.copy.version > state.shards.version:
         return True
-    # A shard 0 that ran on after a rollback has counted the same versions again.  The group's copy
-    # then wins: no change of users or rules since the rollback has reached the group, so shard 0
-    # has acknowledged none of them.
+    # If shard 0 kept running after a rollback, it has reused version numbers.  So the group's copy
+    # wins.  That is safe: no change of users or rules since the rollback has reached the group, so
+    # shard 0 has acknowledged none of these changes.
     return group.has_lost_metadata(state) and not (log and log.needs_image)
 
 
@@ -234,20 +248,23 @@ def _merged_ownership(copies: Sequence[ClusterMetadata]) -> OwnershipTable:
 
 
 def _newest_move(copies: Sequence[ClusterMetadata]) -> list[Move]:
-    """Return the last step that any copy knows, if there is one."""
+    """Return the most advanced state of the last move in any copy, as a list of at most one."""
     moves = [each.move for each in _of_latest_controller(copies) if each.move is not None]
-    # A shard 0 that ran on after a rollback has counted the same steps again.
+    # If shard 0 kept running after a rollback, it has reused step numbers.
     moves.sort(key=lambda each: (each.step, each.ownership is not None))
     return moves[-1:]
 
 
 def _of_latest_controller(copies: Sequence[ClusterMetadata]) -> list[ClusterMetadata]:
-    """Leave out the copies that may know moves which an earlier recovery has abandoned."""
+    """Return the copies that know the latest shard 0.
+
+    The other copies may contain moves that an earlier recovery has abandoned.
+    """
     epoch = max((each.controller_epoch for each in copies), default=0)
     return [each for each in copies if each.controller_epoch == epoch]
 
 
-def lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQueue]:
+def drops_for_lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQueue]:
     """Return a deletion for each queue, or topic of a queue, that only shard 0's copy has."""
     names = own.queue_names() - merged.queue_names()
     pairs = own.queue_topics() - merged.queue_topics()
@@ -262,10 +279,10 @@ def lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQu
 def deleted_queues(
     state: State, lacking: Sequence[DropQueue], groups: Sequence[WaitingGroup]
 ) -> list[DropQueue]:
-    """Return those of `lacking_queues` that somebody deleted in the history that shard 0 lost.
+    """Return the items of `lacking` that a user has deleted in the history that shard 0 lost.
 
-    If a shard has once confirmed a queue, and its newer copy lacks it, the queue was deleted.
-    Shard 0 may have created an unconfirmed queue after its rollback, so that progress must stay.
+    A queue was deleted if a shard has once confirmed it, and that shard's newer copy lacks it.
+    An unconfirmed queue keeps its progress, because shard 0 may have created it after the rollback.
     """
     names = {each.name for each in lacking}
     for group in groups:

@@ -127,7 +127,8 @@ class MovedPartitions:
         """Choose a partition's owner, and mark the copies that other shards serve as stale."""
         row = self._metadata.ownership.of(partition_id)
         known_rows = [each.ownership.of(partition_id) for each in self._views]
-        # A group from an abandoned history would keep its row, because no epoch ever falls.
+        # A group never accepts a lower epoch.  So a row from an abandoned history stays in force
+        # unless the partition gets a higher epoch.
         is_disputed = any(
             each.epoch > row.epoch or (each.epoch == row.epoch and each.shard != row.shard)
             for each in known_rows
@@ -173,7 +174,10 @@ class MovedPartitions:
         self.ends[shard][partition_id] = copy.start_offset if must_rewind else copy.safe_end
 
     def _handed_to(self, shard: int, row: Ownership) -> Ownership:
-        """Return a row whose leader epochs are above all that the lost owner can have reached."""
+        """Return the row that makes `shard` the owner.
+
+        Its leader epochs are higher than any that the lost owner can have reached.
+        """
         epochs = [each.shards[row.shard].epoch for each in self._views if row.shard in each.shards]
         lost_term = (max(epochs, default=0) + 1) * TERM_JUMP
         term = self._holdings[shard].term
@@ -185,7 +189,8 @@ def _hides_replacement(state: State, groups: Sequence[WaitingGroup]) -> bool:
     """Tell whether shard 0's lost history may contain a replacement that no epoch shows.
 
     If that history also added or removed the replaced shard, there are no two epochs to compare.
-    But each replacement and each removal retires one group, so a surplus of retired groups tells.
+    But each replacement and each removal retires one group.  So there was a replacement if more
+    groups were retired than shards were removed.
     """
     retired_ids = {each for group in groups for each in group.request.identity.retired_ids}
     retired_ids.difference_update(state.shards.identity.retired_ids)
@@ -194,7 +199,7 @@ def _hides_replacement(state: State, groups: Sequence[WaitingGroup]) -> bool:
 
 
 def _best_holder(row: Ownership, held: Mapping[int, HeldCopy], *, is_cancelled: bool) -> int | None:
-    """Return the shard whose copy the partition goes on with; None if no copy will do."""
+    """Return the shard that has the best copy of a partition; None if no copy is usable."""
     own = held.get(row.shard)
     if own is not None and own.epoch == row.epoch and own.parking in (None, Parking.SEALED):
         return row.shard

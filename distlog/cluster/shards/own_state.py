@@ -40,20 +40,20 @@ class OwnState:
         self.is_sharded = number != CONTROLLER
         # Notified when the state, or the table of shards, may have changed.
         self.changed: Listeners[[]] = Listeners()
-        # Only a restart can bring an old disk, so a process verifies its group once.
+        # A node can get an old disk only by a restart, so each process verifies its group once.
         self._is_verified = False
         # When this node first knew a leader; None until then.
         self._led_since_s: float | None = None
         # On the leader of a data shard: why it cannot apply metadata; None if it can.
         self.stall: str | None = None
-        # On the leader of a data shard: whether the controller has seen a record that it lacks.
+        # On the leader of a data shard: whether the shard lacks a record that it has acknowledged.
         self._is_behind = False
         self._enter(state_of(Facts(has_metadata=not self.is_sharded)))
 
     def _enter(self, state: ShardState) -> None:
         self.state = state
         rights = rule_of(self.number, state).rights
-        # Plain attributes, because each append reads the first.
+        # These are plain attributes for speed: every append reads `takes_appends`.
         self.takes_appends = Right.APPEND in rights
         self.serves_clients = Right.SERVE in rights
         self.deletes_records = Right.DELETE in rights
@@ -99,7 +99,7 @@ class OwnState:
         self.update()
 
     def poll_matched(self) -> None:
-        """Note that the controller continues this data shard's metadata log."""
+        """Note that a poll has matched, which shows that this data shard was not rolled back."""
         self._is_verified = True
         self.update()
 

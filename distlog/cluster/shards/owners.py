@@ -39,7 +39,7 @@ Found = TypeVar("Found")
 
 
 class Owners:
-    """Both ends of these calls.  A shard's answer has all that it had acknowledged before."""
+    """Both ends of these calls.  An answer includes all writes acknowledged before the call."""
 
     def __init__(self, attachment: Attachment, reads: TopicReads, links: Links) -> None:
         self._attachment = attachment

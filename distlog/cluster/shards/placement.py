@@ -21,8 +21,8 @@ from distlog.state.topics import Topic
 
 RETRY_DELAY_S = 1.0
 DELETED_COUNT_MAX = 10_000
-# A shard with less free space counts as nearly full.  A full shard takes records again for a while
-# whenever a checkpoint frees a journal file, which has up to this size.
+# A shard with less free space counts as nearly full.  A journal file has up to this size: whenever
+# a checkpoint frees one, a full shard takes records again for a short time.
 FREE_SIZE_MIN = 64 << 20
 
 
@@ -50,7 +50,8 @@ class Placement:
     def remember(self, topic: Topic) -> None:
         """Note where a deleted topic was, so that a new topic of that name prefers these shards.
 
-        Only they know the sequences with which Kafka's producers go on (state/kafka_producers.py).
+        Kafka's producers continue their sequences in the new topic, and only these shards know the
+        sequences (state/kafka_producers.py).
         """
         self._deleted.pop(topic.name, None)
         self._deleted[topic.name] = tuple(dict.fromkeys(each.shard for each in topic.partitions))
@@ -106,7 +107,7 @@ class Placement:
     def _usual_shards(self, topic: Topic) -> Sequence[int]:
         """Return the shards that a topic's config names, unless a move has outdated that config.
 
-        A move leaves the config as it is, or tools such as Terraform would see a difference.
+        A move does not change the config, because tools such as Terraform would report a drift.
         """
         text = topic.settings.configs.get(PLACEMENT)
         named = self._named(text) if text else topic.shards
@@ -147,7 +148,7 @@ class Placement:
         return shards
 
     def _with_space(self, shards: Sequence[int]) -> Sequence[int]:
-        """Leave out the full shards and the nearly full ones, as far as another shard remains."""
+        """Return the shards with enough space; or else those that are not full; or else all."""
         if len(shards) == 1:
             return shards
         usages = {shard: self._usage(shard) for shard in shards}
@@ -166,7 +167,8 @@ class Placement:
     def _in_turn(self, shards: Sequence[int], count: int, topic: Topic) -> tuple[int, ...]:
         """Return the shard of each new partition, or a shorter cycle.
 
-        Each goes to the shard with the fewest partitions of the topic, and then of all topics.
+        Each partition goes to the shard with the fewest partitions of the topic.  The number of
+        partitions of all topics breaks a tie.
         """
         if len(shards) == 1:
             return _unless_first(shards)
@@ -185,5 +187,8 @@ def _is_nearly_full(usage: Usage) -> bool:
 
 
 def _unless_first(shards: Sequence[int]) -> tuple[int, ...]:
-    """Return no shards for shard 0 alone, so that the command needs no new cluster level."""
+    """Return `shards`, or () if all of them are shard 0.
+
+    A command that names no shards needs no new cluster level.
+    """
     return tuple(shards) if any(shards) else ()

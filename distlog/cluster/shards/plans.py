@@ -1,4 +1,4 @@
-"""Decides what `distlog shard replace` does, and says it in words.  Nothing here changes state."""
+"""Plans `distlog shard replace`, and describes its effects.  Nothing here changes state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from distlog.cluster.shards.merging import (
     WaitingGroup,
     conflicts,
     deleted_queues,
-    lacking_queues,
+    drops_for_lacking_queues,
     merge,
     newest_copy,
 )
@@ -61,12 +61,12 @@ class Plan(NamedTuple):
     # One sentence for each effect.
     effects: list[str]
     repair: Repair | None
-    # The names of the moved partitions that start empty, which needs a consent of its own.
+    # The names of the moved partitions that start empty.  That needs --allow-empty-partitions.
     missing: list[str]
 
     @property
     def plan_id(self) -> str:
-        """Identifies what the operator agrees to.  Running clients do not change it."""
+        """A digest of the plan that the operator confirms.  Clients' writes do not change it."""
         each = self.replacement
         groups = [group.info.cluster_id for group in each.groups]
         version = each.adoption.version if each.adoption else 0
@@ -127,7 +127,8 @@ def plan_controller(
 ) -> Plan:
     """Plan to accept the group `info` as shard 0, and with it a group for every data shard.
 
-    Raises InvalidRequest, and ShardUnavailable if a shard is missing: it may have the newest copy.
+    Raises InvalidRequest.  Raises ShardUnavailable if a shard has no waiting group, because that
+    shard may have the newest copy of the metadata.
     """
     own = _own_metadata(state)
     newest = newest_copy(state, own, waiting)
@@ -143,7 +144,7 @@ def plan_controller(
     _require_new_history(state, info, groups)
     moved = MovedPartitions(state, own, merge(state, own, newest, groups), groups, {})
     merged = moved.metadata()
-    lacking = lacking_queues(own, merged)
+    lacking = drops_for_lacking_queues(own, merged)
     deleted = deleted_queues(state, lacking, groups)
     schemas = merge_schemas(state, groups)
     identity = _merged_identity(state, info, groups, copies)
@@ -267,7 +268,8 @@ def _registrant(
     if group.has_other_history(state) or group.lacks_safe_ends(state):
         # Any committed offset may count other records than the group has.
         registrant = replace(registrant, ends=group.request.starts)
-    # An image deletes no progress, so the group would keep that of a queue whose deletion it lacks.
+    # An image deletes no progress of queues.  If the group has missed the deletion of a queue, it
+    # would keep that queue's progress.
     stale = group.copy.queue_topics() - result.queue_topics()
     deleted_names = {each.name for each in deleted}
     dropped = {(name, topic_id) for name, topic_id in stale if name in deleted_names}
@@ -324,7 +326,10 @@ def _group_effects(group: WaitingGroup, result: ClusterMetadata) -> list[str]:
 
 
 def _losses_of_shard(number: int, result: ClusterMetadata) -> list[str]:
-    """Name what a shard stores by itself.  No shard knows how much of that the lost history had."""
+    """Return warnings that name all topics and queues on a shard.
+
+    No shard knows which of them had changes in the lost history.
+    """
     topics = {
         each.topic_id: each.name
         for each in result.topics.values()
@@ -380,7 +385,7 @@ def _effects_on_queues(
     lacking: Sequence[DropQueue],
     deleted: Sequence[DropQueue],
 ) -> list[str]:
-    # A queue without progress on shard 0 goes with the image.
+    # The image deletes each queue that has no progress on shard 0.
     doubtful = {each.name for each in lacking} - {each.name for each in deleted}
     kept = {name for name in doubtful if state.queues.by_name[name].positions}
     gone = {each.name for each in lacking if not each.topic_id} - kept

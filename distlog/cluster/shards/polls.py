@@ -17,7 +17,8 @@ from distlog.state.tables import TERM_JUMP, State
 
 # Shard 0 holds a poll for this long if it has no metadata record.
 POLL_WAIT_S = 2.0
-# The flags of `Poll.settings`.  A shard 0 of 0.5.0 takes any other flag there for a difference.
+# The flags of `Poll.settings`.  If that field had any other flag, a shard 0 that runs 0.5.0 would
+# report it as a difference.
 FIRST_FLAGS = (
     "--acl-policy",
     "--allow-anonymous",
@@ -55,13 +56,13 @@ class Poll(msgspec.Struct, frozen=True):
 
 
 class PollReply(msgspec.Struct, frozen=True):
-    # Of the group that answers.
+    # The id and the cluster level of the group that answers.
     cluster_id: str
     level: Count
-    # The metadata records after `Poll.applied`; None if the log does not continue the shard's
-    # metadata records.
+    # The metadata records after `Poll.applied`.  None if the poll does not match: the shard has
+    # applied other records than the controller's log has.
     records: list[bytes] | None = msgspec.field(name="orders")
-    # By this id a shard recognizes the successor of its shard 0.
+    # This id stays the same when shard 0 is replaced, so a shard recognizes the successor by it.
     founder_id: str = ""
     # The shard gets no metadata records until it has reached this term.
     term_min: Count = 0

@@ -46,7 +46,7 @@ REPLY_SIZE_TARGET = 1 << 20
 
 
 class MetadataPublisher:
-    """The end of the polls on the controller."""
+    """Answers the polls of the data shards, and maintains their metadata logs."""
 
     def __init__(
         self,
@@ -104,7 +104,11 @@ class MetadataPublisher:
         return self._reply(records, seen=log.truncated)
 
     async def _await_update(self, log: MetadataLog, poll: Poll) -> None:
-        """Hold a poll until the log has a new record.  If the reply is a verdict, confirm it."""
+        """Hold a poll until the log has a new record.
+
+        Do not hold it if the reply tells the shard whether its history matches.  Such a reply
+        must be current, so wait for a read barrier instead.
+        """
         awaits_verdict = reported_state(log, poll) in (ShardState.VERIFYING, ShardState.STALLED)
         if poll.applied == log.published and poll_matches(log, poll) and not awaits_verdict:
             await self._contacts.progress.until(
@@ -125,7 +129,7 @@ class MetadataPublisher:
         )
 
     def _check_caller(self, origin: Origin, poll: Poll) -> None:
-        """Raise InvalidRequest unless the caller is the group of its shard, or may become that."""
+        """Raise InvalidRequest unless the caller is registered for its shard, or may register."""
         own = own_info(CONTROLLER, self._attachment.replica, self._links)
         is_itself = (poll.info.number, poll.info.cluster_id) == (origin.shard, origin.cluster_id)
         if origin.shard == CONTROLLER or not is_itself:
@@ -204,7 +208,7 @@ class MetadataPublisher:
                 await step()
 
     async def _fence(self) -> None:
-        """Replicate the verdict, if a poll has proved that this group has lost history."""
+        """Propose `Fence` if a poll has proved that this group has lost history."""
         own_id = self._attachment.replica.configuration.cluster_id
         if self._contacts.is_any_ahead and self._attachment.state.shards.fenced_id != own_id:
             await self._writes.propose_as_leader(Fence(own_id))
@@ -241,7 +245,10 @@ class MetadataPublisher:
             await self._writes.propose_as_leader(NoteTerms(changed))
 
     async def _publish_no_op(self) -> None:
-        """Let a metadata record follow all writes, so that the other side notices their loss."""
+        """Publish a no-op record for each shard if that shard or the controller has new writes.
+
+        A rollback that loses the writes also loses the record, so the other side notices it.
+        """
         replica = self._attachment.replica
         if self._own.state is not ShardState.ACTIVE or replica.state_machine.level < FENCING_LEVEL:
             return

@@ -64,7 +64,7 @@ logger = logging.getLogger("distlog.consensus.shards")
 
 # How long a call waits for an accepted group to apply its metadata records.
 ACCEPTANCE_WAIT_S = 3.0
-# How often a group without polls asks other shards whether it was replaced.
+# While polls fail or do not arrive, a group asks other shards this often whether it was replaced.
 INQUIRY_INTERVAL_S = 2.0
 CALL_TIMEOUT_S = 2.0
 
@@ -90,7 +90,7 @@ class ShardStatus(NamedTuple):
 
 
 class OldGroups(NamedTuple):
-    """The groups that a plan retires, and where the operator's command may still reach them."""
+    """The groups that a plan retires, and the addresses at which their nodes may still run."""
 
     cluster_ids: tuple[str, ...] = ()
     client_addresses: tuple[str, ...] = ()
@@ -101,7 +101,7 @@ class ReplaceResult(NamedTuple):
     cluster_id: str
     is_done: bool
     plan: Plan | None
-    # Only with a plan that is not done.
+    # Set only if there is a plan that has not been executed.
     old_groups: OldGroups = OldGroups()
 
 
@@ -150,7 +150,8 @@ class ShardRecovery:
         if not self._attachment.is_leader:
             return []
         table = self._attachment.state.shards
-        # A controller that refuses the polls may have lost the replacement with its history.
+        # If the controller refuses the polls, it may have been rolled back, and have forgotten that
+        # this group was replaced.  The other data shards would still know.
         if table.is_data_shard and (self._links.problem(CONTROLLER) or self._own.stall):
             return sorted(table.by_number.keys() - {CONTROLLER, table.number})
         reports = self._contacts.reports().items()
@@ -232,7 +233,8 @@ class ShardRecovery:
         if not is_led and (requests := self._waiting.successors(number)):
             names = " and ".join(group_text(each.group.info) for each in requests)
             return "unaccepted", f"{names} would take its place"
-        # Until shard 0 has verified its history, it may be the one that runs on old disks.
+        # Blame the caller only if shard 0 has verified its history.  Until then, shard 0 itself may
+        # run on old disks.
         if (
             not is_led
             and self._own.serves_clients
@@ -282,9 +284,10 @@ class ShardRecovery:
     async def replace(
         self, number: int, plan_id: str, *, allows_empty: bool = False
     ) -> ReplaceResult:
-        """Plan to replace a shard.  With the id of that plan, execute it, and wait for the groups.
+        """Plan the replacement of a shard, or execute that plan and wait for the groups.
 
         Args:
+            plan_id: "" to get the plan, or the id of that plan to execute it.
             allows_empty: Whether moved partitions of which no shard has a copy may start empty.
 
         Raises InvalidRequest, ShardUnavailable, and the errors of a write.
@@ -415,7 +418,10 @@ def _no_shard(number: int) -> InvalidRequest:
 
 
 def _require_history(state: State, group: WaitingGroup) -> None:
-    """Raise InvalidRequest if a running group was rolled back while no controller could tell it."""
+    """Raise InvalidRequest if a running group was rolled back too.
+
+    The group may not know that, because no controller has answered its polls.
+    """
     log = state.shards.metadata_logs.get(group.number)
     lacks_records = log is not None and group.registrant.applied < log.truncated
     is_behind = lacks_records and not group.has_other_history(state)

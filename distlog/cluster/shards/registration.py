@@ -1,4 +1,4 @@
-"""How a group that shard 0 refuses asks to be accepted, or learns that it was retired.
+"""The calls of a group that shard 0 refuses: it asks to be accepted, or learns that it is retired.
 
 A data shard sends these calls, and only to the addresses that it has for shard 0.  So a copy of
 shard 0 that runs elsewhere, as in a drill, cannot take the shards over.
@@ -35,8 +35,8 @@ logger = logging.getLogger("distlog.consensus.shards")
 
 CALL_TIMEOUT_S = 5.0
 ADDRESS_COUNT_MAX = SHARD_COUNT_MAX * VOTER_COUNT_MAX
-# The metadata must fit the entry of `ReplaceShards`, and compressed, a call.  Both have other
-# parts.
+# The metadata must fit into the entry of `ReplaceShards`, and the compressed metadata must fit into
+# a call.  Both limits leave room for the other fields.
 METADATA_SIZE_MAX = 44 * MIB
 PACKED_SIZE_MAX = CALL_SIZE_MAX - 4 * MIB
 
@@ -47,18 +47,19 @@ class RegistrationRequest(msgspec.Struct, frozen=True):
     group: Registrant
     poll: Poll
     identity: ClusterIdentity = msgspec.field(name="lineage")
-    # Its cluster metadata, from `_pack`, which is decoded only for a plan.
+    # The group's cluster metadata, as `_pack` returns it.  Shard 0 decodes it only to make a plan.
     metadata: bytes = msgspec.field(name="catalogue")
     version: Count
-    # The newest partition that it has ever heard of.
+    # The id of the newest partition that the group has ever known.
     newest_id: Count
     level: Count
     # Partition id -> start offset.
     starts: dict[Count, Count]
     # Groups of 0.5.0 send none of the other fields.
-    # The digest of its copy of the schema registry, which it uploads first; empty without a copy.
+    # The digest of the group's copy of the schema registry; empty without a copy.  The group
+    # uploads that copy before this request.
     schemas_digest: bytes = b""
-    # Of a new group: partition id -> an offset below which no offset was used twice.
+    # Only a new group sets this: partition id -> the offset below which no offset was reused.
     safe_ends: dict[Count, Count] | None = None
     # The shard epoch of its controller.
     controller_epoch: Count = 0
@@ -93,8 +94,8 @@ class RegistrationClient:
         self._writes = writes
         self._links = links
         self.schema_uploads = SchemaUploads(links)
-        # The packed cluster metadata, the schemas, and the number of the last metadata record in
-        # them.
+        # A cache for the requests: the packed cluster metadata, the schemas, and the number of the
+        # last metadata record that they include.
         self._metadata = _pack(())
         self._schemas = EncodedRegistry(SchemaTable())
         self._metadata_number = 0
@@ -104,7 +105,7 @@ class RegistrationClient:
         return self._attachment.state.shards.identity
 
     async def ask_identity(self, shard: int) -> ClusterIdentity:
-        """Return the identity that another shard knows.  Retire this group if it says so."""
+        """Ask a shard for the cluster identity.  Retire this group if that lists it as retired."""
         identity = await self._links.call(shard, ASK_IDENTITY, None, CALL_TIMEOUT_S)
         own_id = self._attachment.replica.configuration.cluster_id
         if own_id in identity.retired_ids:
@@ -122,7 +123,7 @@ class RegistrationClient:
             # The cluster metadata has the keys of users, which another cluster must not get.
             if identity.may_continue(self._attachment.state.shards.identity):
                 request = self._request(poll)
-                # Without the request, shard 0 would not even learn that the group waits.
+                # Send the request even if the upload fails, so that shard 0 learns of the group.
                 with suppress(DistlogError):
                     await self._schemas.upload(self._links)
                 await self._links.call(CONTROLLER, REGISTER, request, CALL_TIMEOUT_S)

@@ -42,11 +42,11 @@ class RemoteShard:
         self._endpoints: dict[str, Endpoint] = {}
         # The group that is registered under the number; None without cluster metadata.
         self._cluster_id: str | None = None
-        # Describes only the registered group.  Its term falls only after a replacement or rollback.
+        # The view of the registered group.  Its term falls only after a replacement or a rollback.
         self.view = ShardView()
         # Whether all links to that group have closed since the view last had a leader.
         self._was_silent = False
-        # Since when no node of that group has a link to this node; None while one has.
+        # The time at which the last link to that group closed; None while a link is open.
         self._silent_since_s: float | None = None
         # The last view that had a leader; None if this node has not seen one.
         self.last_led_view: ShardView | None = None
@@ -171,7 +171,10 @@ class RemoteShard:
         return None
 
     def leader(self) -> OutgoingLink | None:
-        """Return the link to the leader.  Take another group only if the registered has none."""
+        """Return the link to the leader.
+
+        The leader of an unregistered group is chosen only if the registered group has none.
+        """
         leading = {
             link: (self._is_registered(remote), remote.view.term)
             for link, remote in self._reports()

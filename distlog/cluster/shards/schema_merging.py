@@ -1,8 +1,8 @@
 """Merges the copies of the schema registry for a new shard 0.
 
 The newest copy decides about ids, versions, deletions and settings.  If shard 0's own registry is
-only an earlier state of that copy, nothing else counts.  But a shard 0 that ran on after a rollback
-has versions that the copy lacks, and records may use them.  So these versions are added:
+only an earlier state of that copy, the copy is the result.  But if shard 0 kept running after a
+rollback, it has versions that the copy lacks, and records may use them.  So these are added:
 
     the number of the version is free   the version is kept as it is
     the number has another schema       it becomes a deleted version, which is still found by id
@@ -53,7 +53,7 @@ class MergedSchemas:
     def _merge_version(
         self, other: SchemaTable, version: Version, merged: dict[Version, Version | None]
     ) -> Version | None:
-        """Return what a version of `other` has become; None if it is lost."""
+        """Merge a version of `other` once, and return the resulting version; None if it is lost."""
         if version not in merged:
             schema = other.schema_of(version)
             if self._store(other, schema, merged):
@@ -100,7 +100,7 @@ class MergedSchemas:
     def record(self, raft_index: int, epoch: int) -> PutSchemas:
         """Return the registry for a shard 0 at this raft index, and in this shard epoch."""
         table = self.table
-        # The next id must jump, because a shard may lack the last ids that clients have got.
+        # The next schema id must jump: clients may have received ids that no shard's copy has.
         table.generation = min(table.generation, epoch - 1)
         for subject in [table.subject(name) for name in table.names()]:
             # A higher revision of the defaults would hide the later changes of all subjects.

@@ -1,7 +1,7 @@
 """Brings a data shard's copy of the schema registry to a controller that has refused the shard.
 
 The copy may exceed a call, so it travels in pages, ahead of the group's registration request.
-Each reply says how many bytes the controller has, so a repeat sends no page twice.
+Each reply says how many bytes the controller has, so a repeated upload sends no page twice.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from distlog.state.shards.records import Count
 
 CALL_TIMEOUT_S = 5.0
 PAGE_SIZE = MIB
-# No entry could give shard 0 a larger registry.
+# A larger registry would not fit into the entry that gives it to shard 0.
 UPLOAD_SIZE_MAX = 48 * MIB
 UPLOAD_COUNT_MAX = 2 * SHARD_COUNT_MAX
 # The controller drops the upload of a group that has not called for this long.

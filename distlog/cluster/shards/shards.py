@@ -206,7 +206,7 @@ class Shards:
         return self._contacts.awaited(key)
 
     async def await_propagation(self) -> None:
-        """Give the shards that are in reach a moment to apply all metadata records so far."""
+        """Wait briefly until the reachable shards have applied all published metadata records."""
         await self._contacts.await_propagation()
 
     # --- Calls from other nodes ------------------------------------------------------------------

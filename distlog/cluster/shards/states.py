@@ -48,11 +48,12 @@ class Facts:
     # The other side has seen a metadata record that the group lacks.
     has_lost_history: bool = False
     has_metadata: bool = True
-    # The metadata names a backup in the group's place, and only shards of that backup may call.
+    # The metadata has the name of a backup instead of the group's id.  The group waits for the
+    # other shards that were restored from that backup.
     awaits_backup: bool = False
     # The metadata names the group under its number.
     is_registered: bool = True
-    # The polls have matched since the node's start, or their time is over, or it does not lead.
+    # False only on a leader that has just started, until the polls match or VERIFY_S has passed.
     is_verified: bool = True
     # A data shard cannot apply metadata, or an unlisted group shows the controller newer metadata.
     is_stalled: bool = False
@@ -82,7 +83,7 @@ class Right(enum.Flag):
     APPEND = enum.auto()
     # Retention, compaction and archiving may delete old records.
     DELETE = enum.auto()
-    # The controller changes the cluster metadata.  A data shard takes its copy for current.
+    # The controller may change the cluster metadata.  A data shard may rely on its copy.
     CHANGE_METADATA = enum.auto()
     ALL = SERVE | APPEND | DELETE | CHANGE_METADATA
 
@@ -135,7 +136,8 @@ _RULES = {
         "these nodes were shard {number} until it was replaced or removed: stop them",
     ),
 }
-# The rows in which the controller differs.  It stays open for `shard replace 0`, and for drills.
+# The rules that differ on the controller.  A restored or recovered controller serves clients, so
+# that an operator can run `distlog shard replace 0`, or check a backup in a drill.
 _CONTROLLER_RULES = _RULES | {
     ShardState.STALLED: Rule(
         Right.SERVE | Right.APPEND | Right.DELETE,

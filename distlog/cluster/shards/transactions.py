@@ -37,8 +37,8 @@ from distlog.state.transaction_commands import JoinTransaction, Participant, Tra
 from distlog.state.transactions.table import ABORTED_QUEUE, Transaction, TransactionState
 
 JOIN_TIMEOUT_S = 3.0
-# A Join waits for a metadata record, so the link must keep room for the call that fetches metadata
-# records.
+# A Join waits for a metadata record.  So Joins may use only half of a link's calls, or they could
+# block the poll that fetches that record.
 JOIN_COUNT_MAX = COUNT_MAX // 2
 HELD_BACK_TIMEOUT_S = 2.0
 # A reply ends with the transaction that reaches this number of partitions.
@@ -56,7 +56,8 @@ class Join(NamedTuple):
 
 
 JOIN = Method("Join", Join, type(None))
-# Takes the producer id and the number of each transaction, and answers for the first of them.
+# The request has the producer id and the number of each transaction.  The reply may cover only the
+# first few transactions.
 HELD_BACK = Method("HeldBack", list[tuple[int, int]], list[list[HeldBack]])
 
 
@@ -107,8 +108,9 @@ class ShardTransactions:
             raise Overloaded(ABORTED_QUEUE, limit)
 
     async def _join(self, join: Join) -> None:
-        # Otherwise no copy would arrive, and the transaction could not even abort.  This shard may
-        # also have admitted the producer by outdated rules.
+        # A shard that applies no metadata would never get its copy of the transaction, and the
+        # transaction could not even abort.  Such a shard may also have admitted the producer by
+        # outdated rules.
         self._shards.require_current()
         if self._join_count >= JOIN_COUNT_MAX:
             raise Overloaded("transactions that wait for shard 0", JOIN_COUNT_MAX)
@@ -199,5 +201,5 @@ class ShardTransactions:
 
 
 def copy_changed() -> DistlogError:
-    """Return the error after which a producer sends a batch again, for shard 0 to judge."""
+    """Return an error that makes a producer send its batch again, so that shard 0 checks it."""
     return no_leader("this shard's copy of the transaction has just changed")

@@ -23,7 +23,7 @@ NEEDED = Method("NeededByGroups", dict[int, int], dict[int, int])
 
 
 class TrimLimits:
-    """Both ends of the question."""
+    """Asks shard 0 for the limits on a data shard, and answers that call on shard 0."""
 
     def __init__(self, attachment: Attachment, shards: Shards) -> None:
         self._attachment = attachment

@@ -29,7 +29,7 @@ class Usage(msgspec.Struct, frozen=True):
     # The bytes and the records that the shard appends in a second.
     byte_rate: Count | None = None
     record_rate: float | None = None
-    # The names of the first stale copies, and the bytes of all.
+    # The names of the first stale copies, and the total size of all stale copies.
     stale_partitions: tuple[str, ...] = ()
     stale_size: Count = 0
     # The moved partitions that the shard owns, but has lost.
@@ -59,7 +59,10 @@ class UsageMeter:
             self._samples.append(_Sample(now, state.appended_size, state.appended_record_count))
 
     def stop(self) -> None:
-        """Forget the samples, because a follower may append in bursts, or copy a state."""
+        """Forget the samples.
+
+        A follower's totals would give wrong rates: it may append in bursts, or install a snapshot.
+        """
         self._samples.clear()
 
     def usage(self) -> Usage:

@@ -1,4 +1,4 @@
-"""On the controller's leader: the groups that it does not list, and that ask to be shards.
+"""On the controller's leader: the unregistered groups that ask to become shards.
 
 Each of them repeats its registration request every second (registration.py).
 """
@@ -87,7 +87,10 @@ class WaitingGroups:
         ]
 
     def is_taken_for_controller(self) -> bool:
-        """Tell whether shards take this group, which lists none, for their new controller."""
+        """Tell whether data shards call this group as the successor of their controller.
+
+        Call this only while the group's own metadata lists no shards.
+        """
         callers = [each for each in self.current() if each.identity.founder_id]
         if all(map(self._follows_this_group, callers)):
             return False
@@ -103,18 +106,19 @@ class WaitingGroups:
             if contacts.is_in_sync(info.number):
                 continue
             listed = table.by_number.get(info.number)
-            # The versions alone cannot tell, because the controller may have counted on since.
+            # The versions alone cannot tell, because a controller that was rolled back may have
+            # reused version numbers since.
             if listed is None or is_backup_name(listed.cluster_id) or each.version >= table.version:
                 return f"{group_text(info)}, which calls as shard {info.number},"
         return None
 
     def former_groups(self) -> dict[int, str]:
-        """Describe an earlier group of each data shard for which one calls again, by number."""
+        """Describe the retired and the unlisted groups that call shard 0, by shard number."""
         requests = (*self._retired().values(), *self._unlisted())
         return {each.group.info.number: group_text(each.group.info) for each in requests}
 
     def _unlisted(self) -> list[RegistrationRequest]:
-        """Return the requests of the groups that take themselves for shards of this cluster."""
+        """Return the requests of groups that claim to be registered shards, but are not listed."""
         table = self._attachment.state.shards
         return [
             each
