@@ -322,7 +322,7 @@ def charged(meter: Meter | None, job: Callable[[], Result]) -> Callable[[], Resu
     return job if meter is None else timed(job, lambda spent_s: meter.worked(JOB_S + spent_s))
 
 
-class ReadTurn:
+class QuotaWait:
     """The time at which a throttled reader may read next.
 
     The time stays fixed through several calls of `wait` that each end early, without records.

@@ -206,7 +206,7 @@ class Reader:
         await self._read_budget.hold(self._connection, size)
         self._size = size
 
-    def has_read(self, size: int) -> bool:
+    def try_resize(self, size: int) -> bool:
         """Replace the reserved room by the real size of the read.
 
         If that size does not fit, hold nothing and return False.

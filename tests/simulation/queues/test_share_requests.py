@@ -150,7 +150,7 @@ async def test_session_belongs_to_its_subject(
 @run_by(run)
 async def test_sessions_are_limited_and_end_with_their_connection(node: Node) -> None:
     a = await Worker(node).join()
-    limit = KafkaLimits().own_share_session_count_max
+    limit = KafkaLimits().connection_share_session_count_max
     for number in range(limit + 1):
         await a.fetch(member_id=str(number), share_session_epoch=0, max_wait_ms=0)
         expected = Code.SHARE_SESSION_LIMIT_REACHED if number == limit else 0
@@ -175,7 +175,7 @@ def test_node_has_at_most_10_000_sessions() -> None:
 
 
 def test_partitions_of_sessions_are_limited() -> None:
-    limits = KafkaLimits(share_partition_count_max=5, own_share_partition_count_max=3)
+    limits = KafkaLimits(share_partition_count_max=5, share_session_partition_count_max=3)
     sessions = ShareSessions(None, limits)
     for name, count, fits in (("a", 4, False), ("b", 3, True), ("c", 3, False), ("d", 2, True)):
         session = sessions.open(SessionKey("", "s", name), None)

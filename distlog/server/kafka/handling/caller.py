@@ -19,7 +19,7 @@ from distlog.security.scram import ServerExchange
 from distlog.security.subject import COMMON_NAME, NO_GROUPS, auth_context_of, subject_of
 from distlog.security.users import StoredUser, TokenUser, User, groups_of
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate
-from distlog.server.common.quotas import ReadTurn
+from distlog.server.common.quotas import QuotaWait
 from distlog.state.transaction_commands import TransactionalProducer
 
 LIBRDKAFKA_NAMES = ("confluent-kafka", "ClickHouse")
@@ -80,8 +80,8 @@ class Caller:
         self.refused_for_room: dict[TopicPartition, tuple[int, str]] = {}
         # For throttling.py: the group members that use the connection, as (group, member id).
         self.members: dict[tuple[str, str], None] = {}
-        # The connection's place among the readers that share a quota.
-        self.read_turn = ReadTurn()
+        # When the connection may read next, under a quota that it may share with other readers.
+        self.quota_wait = QuotaWait()
         # From this time on, the client's next login may be queued behind its other requests.
         self.renews_at_s = math.inf
         # How many bytes of those requests may then pass without a throttling pause.

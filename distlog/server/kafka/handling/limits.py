@@ -56,10 +56,10 @@ class KafkaLimits:
     # The share sessions of the node, and of one connection.
     # Beyond these limits and the next two, clients get SHARE_SESSION_LIMIT_REACHED.
     share_session_count_max: int = 10_000
-    own_share_session_count_max: int = 100
+    connection_share_session_count_max: int = 100
     # The partitions in all share sessions, and in one session.
     share_partition_count_max: int = 500_000
-    own_share_partition_count_max: int = 20_000
+    share_session_partition_count_max: int = 20_000
     # The size of a request without records.  Beyond it, the node closes the connection.
     plain_request_size_max: int = 1 * MIB
     # The topics, partitions and other array elements of one request, together.

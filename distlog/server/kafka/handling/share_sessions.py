@@ -77,8 +77,9 @@ class ShareSessions:
             self.close(old, is_lost=True)
         if len(self._sessions) >= limits.share_session_count_max:
             raise _full(f"a node has at most {limits.share_session_count_max} share sessions")
-        if len(self._by_caller.get(caller, ())) >= limits.own_share_session_count_max:
-            raise _full(f"a connection has at most {limits.own_share_session_count_max} sessions")
+        if len(self._by_caller.get(caller, ())) >= limits.connection_share_session_count_max:
+            count_max = limits.connection_share_session_count_max
+            raise _full(f"a connection has at most {count_max} sessions")
         session = ShareSession(key, caller, member=member)
         self._sessions[key] = session
         self._by_caller.setdefault(caller, set()).add(session)
@@ -105,10 +106,12 @@ class ShareSessions:
             session.partitions.pop(partition_key, None)
         self._partition_count += len(session.partitions) - before
         # Each request goes through all partitions of its session, whether they exist or not.
-        own_limit = self._limits.own_share_partition_count_max
-        if self._partition_count > limit or len(session.partitions) > own_limit:
+        session_limit = self._limits.share_session_partition_count_max
+        if self._partition_count > limit or len(session.partitions) > session_limit:
             self.close(session, is_lost=False)
-            raise _full(f"a share session has at most {own_limit} partitions, and a node {limit}")
+            raise _full(
+                f"a share session has at most {session_limit} partitions, and a node {limit}"
+            )
 
     def close(self, session: ShareSession, *, is_lost: bool) -> None:
         """End a session, and release the locks of its member.

@@ -181,14 +181,14 @@ def charge_response(meter: Meter, request: Request, parts: Parts) -> None:
 async def fetch_size_max(request: Request, size: int, wait_s: float) -> int:
     """Wait for the turn of a fetch; return how many bytes it may read, or 0 if no turn came."""
     meter = request.meter
-    turn = request.caller.read_turn
+    quota_wait = request.caller.quota_wait
     if meter is None:
         return size
     left_s = min(max(wait_s, FETCH_PAUSE_S), PAUSE_MAX_S)
     change_count = request.caller.policy_change_count
     # After a change of the rules, the request may have to end with a refusal.
     while left_s > 0 and request.caller.policy_change_count == change_count:
-        if await turn.wait(meter, min(left_s, STEP_S)):
+        if await quota_wait.wait(meter, min(left_s, STEP_S)):
             return meter.read_size_max(size)
         left_s -= STEP_S
     return 0
