@@ -1,9 +1,10 @@
-"""A cutover waits for healthy jobs and transactions, and tells the workers whose locks it ends."""
+"""A cutover waits for healthy jobs and transactions, and notifies workers that lose their locks."""
 
 import asyncio
 
 import pytest
 
+from distlog.base.levels import MOVES_LEVEL
 from distlog.celery.bridge.session import LOCK_LOST
 from distlog.cluster.queues.job_cutover import PAUSE_LEASE_S
 from distlog.server.kafka.wire.error_codes import Code
@@ -51,7 +52,7 @@ async def test_reserved_tasks_finish_by_default(shards):
         assert moving.status(shards).move.failure_count == 0
         assert sorted(await working) == names
         assert (await worker.next(timeout_s=1), worker.problem) == (None, None)
-    assert [state_of(each).level for each in shards] == [7, 7]
+    assert [state_of(each).level for each in shards] == [MOVES_LEVEL, MOVES_LEVEL]
 
 
 @two_shards
@@ -134,7 +135,8 @@ async def test_dead_target_ends_the_pause_of_jobs(shards, *, wait_ms, outage_at_
         assert await jobs.take(1, timeout_s=11)
         status = moving.status(shards)
         assert (status.phase, status.move.failure_count) == (MovePhase.COPYING, 1)
-        # In the last 10 s, the wait for the job ends first.
+        # If the outage begins after 20 s, the 30 s wait for the job expires before the 10 s wait
+        # for the target.
         assert ("shard 1" if outage_at_s < 20 else "reserved job") in status.problem
 
 

@@ -52,7 +52,7 @@ async def break_and_mend(
     the node would then acknowledge data that it does not have.
     """
     node = cluster[victim]
-    said_before = len(node.says())
+    output_size = len(node.says())
     await load.all_acknowledged()
     before = load.history.sent_count
     await synced(cluster)
@@ -64,25 +64,25 @@ async def break_and_mend(
     mends()
     node.start()
     await cluster.reach(before + 3 * STEP)
-    return node.says()[said_before:]
+    return node.says()[output_size:]
 
 
 async def synced(cluster: ProcessCluster) -> None:
     """Wait until every node has told the leader that all entries are on its disk."""
 
-    async def told() -> bool:
+    async def is_replicated() -> bool:
         status = await cluster.status(await cluster.leader())
         return status is not None and all(
             member.match_index == status.last_index for member in status.members
         )
 
-    await until(told, "all have everything", describe=cluster.describe)
+    await until(is_replicated, "all have everything", describe=cluster.describe)
 
 
-def stop_of(said: str) -> str:
+def fatal_line(output: str) -> str:
     """Return the line in which a node says why it stopped."""
-    lines = [line for line in said.splitlines() if " CRITICAL " in line]
-    assert len(lines) == 1, said
+    lines = [line for line in output.splitlines() if " CRITICAL " in line]
+    assert len(lines) == 1, output
     return lines[0]
 
 
@@ -107,14 +107,14 @@ async def test_disk_failure_stops_node_until_repair(
             leader = await cluster.leader()
             victim = leader if role == "leader" else (await cluster.followers())[0]
             disk = found[victim]
-            said = await break_and_mend(
+            output = await break_and_mend(
                 cluster,
                 load,
                 victim,
                 breaks=lambda disk=disk: breaks(disk),
                 mends=disk.repair,
             )
-            line = stop_of(said)
+            line = fatal_line(output)
             assert str(cluster[victim].data_dir) in line
             # The kernel chooses the error: operations in progress fail differently from later
             # ones.

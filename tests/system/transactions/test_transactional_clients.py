@@ -25,8 +25,10 @@ TRANSACTIONS = [
     ([b"c"], True),
     ([b"aborted"] * 2, False),
 ]
-COMMITTED = [(0, b"a"), (1, b"b"), (38, b"c")]
-END = 41
+# Transactions have no markers, so each record has the next offset.
+WRITTEN = [(value, commits) for values, commits in TRANSACTIONS for value in values]
+COMMITTED = [(offset, value) for offset, (value, commits) in enumerate(WRITTEN) if commits]
+END = len(WRITTEN)
 Records = list[tuple[int, bytes]]
 
 
@@ -43,8 +45,8 @@ def new_topic(node: testing.Cluster, name: str) -> str:
 
 
 def new_producer(node: testing.Cluster, name: str, **settings: object) -> Producer:
-    known = {"bootstrap.servers": node.kafka_address, "transactional.id": name, "log_level": 0}
-    producer = Producer({**known, "linger.ms": 0, **settings})
+    defaults = {"bootstrap.servers": node.kafka_address, "transactional.id": name, "log_level": 0}
+    producer = Producer({**defaults, "linger.ms": 0, **settings})
     producer.list_topics(name, TIMEOUT_S)
     producer.init_transactions(TIMEOUT_S)
     return producer
@@ -78,9 +80,13 @@ def aiokafka_write(node: testing.Cluster, topic: str) -> None:
 
 def confluent_read(node: testing.Cluster, topic: str, **settings: object) -> Records:
     """Read to the end, with one batch in each response."""
-    known = {"bootstrap.servers": node.kafka_address, "group.id": "unused", "fetch.wait.max.ms": 10}
+    defaults = {
+        "bootstrap.servers": node.kafka_address,
+        "group.id": "unused",
+        "fetch.wait.max.ms": 10,
+    }
     consumer = Consumer(
-        {**known, "enable.partition.eof": True, "max.partition.fetch.bytes": 1, **settings}
+        {**defaults, "enable.partition.eof": True, "max.partition.fetch.bytes": 1, **settings}
     )
     consumer.assign([TopicPartition(topic, 0, 0)])
     records = []

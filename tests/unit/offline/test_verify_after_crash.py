@@ -33,7 +33,7 @@ LIMITS = SegmentLimits(store_size_max=4096, row_count_max=16)
 PATH = "/n1"
 
 
-def live(disk: SimulatedDisk, random: Random) -> None:
+def run_workload(disk: SimulatedDisk, random: Random) -> None:
     """Perform every kind of file operation that a node performs."""
     now_ms = 1_700_000_000_000
     node = NodeFiles(disk, PATH, random=random, file_size_max=1024)
@@ -90,12 +90,12 @@ def start(disk: SimulatedDisk) -> None:
     directory.close()
 
 
-def is_synced_ahead(disk: SimulatedDisk, look: DirectorySurvey) -> bool:
+def is_synced_ahead(disk: SimulatedDisk, survey: DirectorySurvey) -> bool:
     """Tell whether a log was synced beyond its checkpoint."""
-    known = look.checkpoint.marks() if look.checkpoint else {}
+    known = survey.checkpoint.marks() if survey.checkpoint else {}
     marks = [
         (MarkFile.open(disk, each.log.path), known[each.partition_id])
-        for each in look.partitions
+        for each in survey.partitions
         if each.partition_id in known
     ]
     return any(own is not None and own.mark != mark for own, mark in marks)
@@ -104,20 +104,20 @@ def is_synced_ahead(disk: SimulatedDisk, look: DirectorySurvey) -> bool:
 @pytest.mark.slow
 def test_power_cut_leaves_no_fault() -> None:
     disk = SimulatedDisk()
-    outcomes = {"nobody's": 0, "whole": 0, "synced ahead": 0}
-    for survivor in survivors_of(disk, lambda: live(disk, Random(1)), Random(7)):
+    outcomes = {"not initialised": 0, "whole": 0, "synced ahead": 0}
+    for survivor in survivors_of(disk, lambda: run_workload(disk, Random(1)), Random(7)):
         try:
             survey_directory(survivor, PATH, deep=False)
         except DataDirectoryUnusable:
-            outcomes["nobody's"] += 1
+            outcomes["not initialised"] += 1
             continue
-        look = survey_directory(survivor, PATH, deep=True)
-        assert look.all_faults() == []
+        survey = survey_directory(survivor, PATH, deep=True)
+        assert survey.all_faults() == []
         outcomes["whole"] += 1
-        if is_synced_ahead(survivor, look):
+        if is_synced_ahead(survivor, survey):
             outcomes["synced ahead"] += 1
     assert outcomes["whole"] > 400, outcomes
-    assert outcomes["nobody's"] < 50, outcomes
+    assert outcomes["not initialised"] < 50, outcomes
     assert outcomes["synced ahead"] > 20, outcomes
 
 
@@ -125,8 +125,8 @@ def test_power_cut_leaves_no_fault() -> None:
 def test_power_cut_during_recovery_leaves_no_fault() -> None:
     disk = SimulatedDisk()
     random = Random(8)
-    lived = survivors_of(disk, lambda: live(disk, Random(1)), random)
-    later = lived[len(lived) // 4 :]
+    crash_images = survivors_of(disk, lambda: run_workload(disk, Random(1)), random)
+    later = crash_images[len(crash_images) // 4 :]
     random.shuffle(later)
     with_cuts = (
         each for each in later if is_synced_ahead(each, survey_directory(each, PATH, deep=False))
@@ -135,7 +135,7 @@ def test_power_cut_during_recovery_leaves_no_fault() -> None:
     for before in (*later[:2], *islice(with_cuts, 3)):
         ahead = is_synced_ahead(before, survey_directory(before, PATH, deep=False))
         for survivor in survivors_of(before, partial(start, before), random):
-            look = survey_directory(survivor, PATH, deep=True)
-            assert look.all_faults() == []
-            cut += ahead and not is_synced_ahead(survivor, look)
+            survey = survey_directory(survivor, PATH, deep=True)
+            assert survey.all_faults() == []
+            cut += ahead and not is_synced_ahead(survivor, survey)
     assert cut, "no start had anything to cut"

@@ -45,16 +45,16 @@ def judge(found: NodeDescription) -> Verdict:
     return Verdict(belongs=found.node_id != "later")
 
 
-def met(
-    answers: dict[str, Any], *, seconds: float, looked: list[list[str]] | None = None
+def run_finder(
+    answers: dict[str, Any], *, seconds: float, rounds: list[list[str]] | None = None
 ) -> tuple[Peers, NodeFinder, list[str]]:
     """Let n1 search for the given time.  Each answer is a node, an error, or None for silence.
 
-    `looked` receives the found nodes after each complete round.
+    `rounds` receives the found nodes after each complete round.
     """
     peers = Peers()
     asked = []
-    looked = [] if looked is None else looked
+    rounds = [] if rounds is None else rounds
 
     async def ask(address: tuple[str, int], known_as: str = "") -> tuple[NodeDescription, int]:
         asked.append(address[0])
@@ -74,7 +74,7 @@ def met(
             Random(1),
             judge=judge,
             is_finished=lambda: len(peers.connected_ids) > 5,
-            discovery_finished=lambda found: looked.append(
+            discovery_finished=lambda found: rounds.append(
                 sorted(each.node_id for each in found.values())
             ),
         )
@@ -93,33 +93,35 @@ def met(
 
 
 def test_queries_all_and_dials_all_but_itself() -> None:
-    peers, meeting, _ = met({"h1": node("n1"), "h2": node("n2"), "h3": node("n3", "c1")}, seconds=1)
+    peers, finder, _ = run_finder(
+        {"h1": node("n1"), "h2": node("n2"), "h3": node("n3", "c1")}, seconds=1
+    )
     assert peers.located == {"n2": ("n2", 8401), "n3": ("n3", 8401)}
-    assert meeting.members == (("h3", 8400),), "who belongs to a cluster can be asked to join"
+    assert finder.members == (("h3", 8400),), "only members of a cluster take a request to join"
 
 
 def test_silent_address_delays_no_other() -> None:
-    peers, _, _ = met({"h2": None, "h3": node("n3")}, seconds=RESPONSE_TIMEOUT_S / 2)
+    peers, _, _ = run_finder({"h2": None, "h3": node("n3")}, seconds=RESPONSE_TIMEOUT_S / 2)
     assert peers.located == {"n3": ("n3", 8401)}
 
 
 def test_complete_round_reports_all_answers() -> None:
-    looked: list[list[str]] = []
+    rounds: list[list[str]] = []
     answers = {"a": node("n1"), "b": node("n2", "f00"), "c": None, "d": node("later")}
-    met(answers, seconds=RESPONSE_TIMEOUT_S - 0.1, looked=looked)
-    assert not looked, "one has not answered yet"
-    met(answers, seconds=RESPONSE_TIMEOUT_S + 0.1, looked=looked)
-    assert looked == [["later", "n1", "n2"]]
+    run_finder(answers, seconds=RESPONSE_TIMEOUT_S - 0.1, rounds=rounds)
+    assert not rounds, "one has not answered yet"
+    run_finder(answers, seconds=RESPONSE_TIMEOUT_S + 0.1, rounds=rounds)
+    assert rounds == [["later", "n1", "n2"]]
 
 
 def test_no_addresses_means_no_complete_round() -> None:
-    looked: list[list[str]] = []
-    met({}, seconds=1.0, looked=looked)
-    assert not looked
+    rounds: list[list[str]] = []
+    run_finder({}, seconds=1.0, rounds=rounds)
+    assert not rounds
 
 
 def test_backs_off_and_regreets_unconnected_nodes() -> None:
-    peers, _, asked = met({"h2": node("n2")}, seconds=60)
+    peers, _, asked = run_finder({"h2": node("n2")}, seconds=60)
     assert 60 / SEARCH_DELAY_MAX_S < len(asked) < 40
     assert peers.greeted == ["n2"] * len(asked)
 
@@ -133,16 +135,16 @@ def test_errors_are_logged_once_unless_transient(
         "h3": node("later"),
         "h4": Unreachable("h4:8400", "refused"),
     }
-    peers, _, _ = met(answers, seconds=30)
+    peers, _, _ = run_finder(answers, seconds=30)
     assert not peers.located
-    told = [each.getMessage() for each in caplog.records]
-    assert len(told) == 2
-    assert "address=h2:8400 problem=it expects another number" in told[0]
-    assert "address=h4:8400 problem=no answer from h4:8400" in told[1]
+    messages = [each.getMessage() for each in caplog.records]
+    assert len(messages) == 2
+    assert "address=h2:8400 problem=it expects another number" in messages[0]
+    assert "address=h4:8400 problem=no answer from h4:8400" in messages[1]
 
 
 def test_slightly_late_node_causes_no_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    met({"h2": Unreachable("h2:8400", "refused")}, seconds=1.5)
+    run_finder({"h2": Unreachable("h2:8400", "refused")}, seconds=1.5)
     assert not caplog.records

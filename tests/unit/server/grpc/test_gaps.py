@@ -1,4 +1,4 @@
-"""Each gRPC call skips gaps or names them, and released clients stop there."""
+"""Each gRPC call skips gaps or names them.  Clients before 0.3.0 stop at the first gap."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from tests.support.grpc_server import Serving, serve
 from tests.support.released import RELEASES, variables
 from tests.support.running import run_by
 
-# The stored batches; see `numbered_block`.
+# The stored blocks, with a text for each batch.  Each character is one offset: "r" is a record, "-"
+# a compacted record, and "x" a control batch.
 LAYOUT = (["rr"], ["r", "xx", "rr"], ["--r-r"], ["xxx"], ["---"], ["--r"], ["r", "xx"], ["x"])
 KINDS = "".join(map("".join, LAYOUT))
 OFFSETS = [offset for offset, kind in enumerate(KINDS) if kind == "r"]

@@ -36,8 +36,8 @@ async def join_alone(client: Client, group: str = "workers", **values: Any) -> A
     """Join an empty group and assign all partitions."""
     joined = await join(client, group, **values)
     assert joined.error_code == Code.NONE
-    share = [{"member_id": joined.member_id, "assignment": ASSIGNMENT}]
-    values = member(group, joined.member_id, joined.generation_id, assignments=share)
+    assignments = [{"member_id": joined.member_id, "assignment": ASSIGNMENT}]
+    values = member(group, joined.member_id, joined.generation_id, assignments=assignments)
     synced = await client.call(Key.SYNC_GROUP, 5, values)
     assert (synced.error_code, synced.assignment) == (Code.NONE, ASSIGNMENT)
     return joined
@@ -82,23 +82,24 @@ async def test_two_members_join_share_and_leave(server: Serving, *, version: int
     known = joined[ids.index(leader)].members
     assert {each.member_id: each.metadata for each in known} == dict.fromkeys(ids, SUBSCRIPTION)
     assert not joined[1 - ids.index(leader)].members
-    at = {key: min(version, APIS[key].last) for key in (12, 13, 14)}
-    shares = [{"member_id": each, "assignment": each.encode()} for each in ids]
+    keys = Key.HEARTBEAT, Key.LEAVE_GROUP, Key.SYNC_GROUP
+    at = {key: min(version, APIS[key].last) for key in keys}
+    assignments = [{"member_id": each, "assignment": each.encode()} for each in ids]
     synced = await asyncio.gather(
         *(
             client.call(
                 Key.SYNC_GROUP,
                 at[Key.SYNC_GROUP],
-                member("workers", each, 1, assignments=shares if each == leader else ()),
+                member("workers", each, 1, assignments=assignments if each == leader else ()),
             )
             for client, each in zip(clients, ids, strict=True)
         )
     )
     assert [each.assignment for each in synced] == [each.encode() for each in ids]
 
-    async def beat(place: int) -> int:
-        values = member("workers", ids[place], 1)
-        beaten = await clients[place].call(Key.HEARTBEAT, at[Key.HEARTBEAT], values)
+    async def beat(index: int) -> int:
+        values = member("workers", ids[index], 1)
+        beaten = await clients[index].call(Key.HEARTBEAT, at[Key.HEARTBEAT], values)
         return int(beaten.error_code)
 
     assert [await beat(0), await beat(1)] == [Code.NONE] * 2
@@ -397,9 +398,9 @@ async def test_waiting_join_blocks_nobody_and_can_drop(server: Serving) -> None:
     first = await server.connect()
     other = await server.connect()
     await join_alone(first)
-    told = await other.call(Key.JOIN_GROUP, 9, joining())
+    response = await other.call(Key.JOIN_GROUP, 9, joining())
     # The first member does not join again, so this waits.
-    other.send(Key.JOIN_GROUP, 9, joining(member_id=told.member_id, session_s=1))
+    other.send(Key.JOIN_GROUP, 9, joining(member_id=response.member_id, session_s=1))
     (group,) = (running.group for running in server.node.log.groups._running.values())
     await until(lambda: len(group.members) == 2)
     assert (await committed(first))[0] == Code.NONE
@@ -413,8 +414,8 @@ async def test_stop_releases_waiting_members(server: Serving) -> None:
     first = await server.connect()
     other = await server.connect()
     await join_alone(first)
-    told = await other.call(Key.JOIN_GROUP, 9, joining())
-    other.send(Key.JOIN_GROUP, 9, joining(member_id=told.member_id))
+    response = await other.call(Key.JOIN_GROUP, 9, joining())
+    other.send(Key.JOIN_GROUP, 9, joining(member_id=response.member_id))
     (group,) = (running.group for running in server.node.log.groups._running.values())
     await until(lambda: len(group.members) == 2)
     stopping = asyncio.ensure_future(server.listener.stop())

@@ -64,7 +64,7 @@ class FakeMachine:
         self.is_disk_full = False
         self.has_reserve = True
         # Ports where a foreign agent answers, which does not know our key.
-        self.strangers: set[int] = set()
+        self.foreign_ports: set[int] = set()
 
     def draw_on_reserve(self, size: int) -> bool:
         if self.has_reserve:
@@ -113,7 +113,7 @@ class FakeMachine:
         self, protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int
     ) -> None:
         is_up = bool(self.started) and not self.started[-1][1].ended.done()
-        if port not in self.strangers and not (is_up and port == self.configuration["port"]):
+        if port not in self.foreign_ports and not (is_up and port == self.configuration["port"]):
             raise ConnectionRefusedError("nobody listens there")
         FakeTransport(self, protocol_factory(), port)
 
@@ -144,7 +144,7 @@ class FakeTransport(asyncio.Transport):
             return
         is_known = body.get("AuthKey") == self._machine.configuration["rpc_auth"]
         is_refused = request["Command"] == "auth" and (
-            self._port in self._machine.strangers or not is_known
+            self._port in self._machine.foreign_ports or not is_known
         )
         error = "Invalid authentication token" if is_refused else ""
         self._machine.loop.call_soon(self._protocol.data_received, header(request["Seq"], error))
@@ -174,7 +174,7 @@ def with_agent(
         runner.run(run())
 
 
-def starts_of(machine: FakeMachine) -> list[float]:
+def restart_delays(machine: FakeMachine) -> list[float]:
     """Return the pauses between the starts."""
     times = [at for at, _ in machine.started]
     return [after - before for before, after in pairwise(times)]
@@ -237,7 +237,7 @@ async def test_crashing_agent_restarts_with_backoff(
     machine.lifetime_s = 0.05
     await agent.start({})
     await pass_time(120)
-    pauses = starts_of(machine)
+    pauses = restart_delays(machine)
     assert 0.14 <= pauses[0] <= 0.32
     assert all(pause <= 15 * 1.3 + 0.1 for pause in pauses)
     assert pauses[-1] >= 15 * 0.7
@@ -252,7 +252,7 @@ async def test_long_lived_agent_restarts_at_once(machine: FakeMachine, agent: Ma
     changes: list[bool] = []
     agent.changed.append(lambda: changes.append(agent.address is not None))
     await pass_time(200)
-    pauses = starts_of(machine)
+    pauses = restart_delays(machine)
     assert len(pauses) == 4
     assert all(40.14 <= pause <= 40.33 for pause in pauses)
     assert changes == [False, True] * 4
@@ -278,10 +278,10 @@ async def test_hung_agent_is_killed_and_restarted(
 
 @run_by(with_agent)
 async def test_taken_rpc_port_is_replaced(machine: FakeMachine, agent: ManagedAgent) -> None:
-    machine.strangers = {machine.ports + 1}
+    machine.foreign_ports = {machine.ports + 1}
     await agent.start({})
     assert agent.address is not None
-    assert agent.address.port not in machine.strangers
+    assert agent.address.port not in machine.foreign_ports
     assert [program.ended.done() for _, program in machine.started] == [True, False]
 
 

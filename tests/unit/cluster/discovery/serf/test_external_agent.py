@@ -103,7 +103,7 @@ async def test_foreign_members_are_counted_not_shown(*, tmp_path: Path) -> None:
         other = replace(description_of("n2"), cluster_id="another")
         n2 = await started(other, west)
         await until(lambda: n1.other_cluster_count == 1, "the other cluster is counted")
-        await until(lambda: n1.non_node_count == 1, "the stranger is counted")
+        await until(lambda: n1.non_node_count == 1, "the foreign agent is counted")
         assert list(n1.members()) == ["n1"]
         assert list(n2.members()) == ["n2"]
         await n1.close()
