@@ -1,8 +1,9 @@
 """Keeps track of the tasks of a prefork pool when the connection ends.
 
-Celery then *flushes* its pool, and forgets each task whose start it has not read yet.  Celery 5.5
-even forgets the running ones.  A child runs such a task all the same, but nobody acknowledges it,
-so the task would run again.  Celery has no hook for this, so this file uses the pool's own fields.
+Celery then *flushes* its pool, and forgets each task that a child has not yet reported as started.
+Celery 5.5 even forgets the running tasks.  A child runs such a task all the same, but nobody
+acknowledges it, so the task would run again.  Celery has no hook for this, so this file uses the
+pool's own fields.
 """
 
 from __future__ import annotations

@@ -169,7 +169,7 @@ def others_need_certificates(config: ServeConfig) -> bool:
     )
 
 
-def is_easier_by_default(config: ServeConfig) -> bool:
+def console_skips_client_certificates(config: ServeConfig) -> bool:
     """Tell whether the console, merely by default, is the only port that needs no certificate."""
     is_default = config.console_client_certificates is None
     return is_default and has_console(config) and others_need_certificates(config)

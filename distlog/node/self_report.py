@@ -9,7 +9,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Clock
 from distlog.errors import DistlogError
 from distlog.node.config import ServeConfig
-from distlog.node.console_port import is_easier_by_default
+from distlog.node.console_port import console_skips_client_certificates
 from distlog.node.limit_fills import limit_fills
 from distlog.node.logs import LogMemory
 from distlog.node.mirror_times import mirror_problems
@@ -76,7 +76,8 @@ class Vitals:
             archive_loss=log.archiver.loss,
             cluster_copies=log.archiver.copies,
             mirror_problem=mirror_problems(log),
-            console_lacks_certificates=is_easier_by_default(self.config) and self.gate.has_users,
+            console_lacks_certificates=console_skips_client_certificates(self.config)
+            and self.gate.has_users,
         )
         if self.credentials is not None:
             own_s, authority_s = self.credentials.expires_at_s

@@ -1,4 +1,4 @@
-"""The age of the tombstones in a clean log.
+"""The age of the tombstones in a *clean log*, which is the compacted part of a partition.
 
 Compaction may remove a tombstone `delete.retention.ms` after the pass that first kept it.
 Until that pass, readers could still get the value that the tombstone deletes.

@@ -34,6 +34,9 @@ CHECKSUM = struct.Struct("<I")
 _OFFSET = struct.Struct("<Q")
 _TIMESTAMP = struct.Struct("<q")
 _TIMESTAMP_POSITION = 24
+# Indexes into the fields of ROW.  The fields before the row's checksum make a `BatchRow`.
+_RECORD_COUNT = 2
+_ROW_CHECKSUM = 11
 # The maximum of `ahead_s`.  It stands for this many seconds or more.
 AHEAD_MAX_S = (1 << 16) - 1
 # Rows that a search reads at once: a page.
@@ -56,7 +59,10 @@ RowFields = tuple[int, ...]
 
 
 class BatchRow(NamedTuple):
-    """The row of one batch.  A plain tuple, since a read makes one for each batch."""
+    """The row of one batch.
+
+    A read makes one for each batch, so this is a NamedTuple, which is cheaper than a dataclass.
+    """
 
     base_offset: int
     position: int
@@ -66,8 +72,8 @@ class BatchRow(NamedTuple):
     raft_index: int
     term: int
     attributes: int
-    # The most seconds, rounded up, by which any record of the segment up to this batch is later
-    # than the time in its batch's row.  Only records of Kafka batches have their own times.
+    # The maximum of (record time - batch time) in the segment up to this batch, in seconds, rounded
+    # up.  Only records of Kafka batches have their own times.
     ahead_s: int
     # The number of offsets in the segment, up to this batch, that have no index row.
     # Each frame has one index row, but a Kafka batch has any number of offsets.
@@ -99,9 +105,9 @@ def decode_row(data: bytes) -> BatchRow | None:
     if len(data) != ROW_SIZE:
         return None
     fields = ROW.unpack(data)
-    if fields[11] != crc32c_of_bytes(data[:_CHECKED_SIZE]) or not fields[2]:
+    if fields[_ROW_CHECKSUM] != crc32c_of_bytes(data[:_CHECKED_SIZE]) or not fields[_RECORD_COUNT]:
         return None
-    return tuple.__new__(BatchRow, fields[:11])
+    return tuple.__new__(BatchRow, fields[:_ROW_CHECKSUM])
 
 
 class BatchTable:

@@ -33,10 +33,13 @@ class SegmentLimits:
 
 
 class Counts(NamedTuple):
-    """How much data the files of a segment hold: bytes of store, rows of index, rows of table."""
+    """How much data the three files of a segment hold."""
 
+    # The bytes in the store.
     store_size: int
+    # The rows of the index.
     row_count: int
+    # The rows of the batch table.
     batch_count: int
 
     @property
@@ -62,7 +65,7 @@ class Extent:
     next_offset: int
     store_size: int
     last_timestamp_ms: int
-    # The segment's totals in its last row.
+    # These two are copied from the segment's last `BatchRow`, which explains them.
     unindexed_count: int = 0
     ahead_s: int = 0
 
@@ -100,7 +103,7 @@ def list_segments(disk: Disk, directory: str) -> dict[int, set[str]]:
 
 
 def remove_segment(disk: Disk, directory: str, base_offset: int) -> None:
-    """Remove the files of a segment that exist."""
+    """Remove a segment's files.  Ignore those that are missing."""
     for suffix in SUFFIXES:
         path = segment_path(directory, base_offset, suffix)
         if disk.exists(path):

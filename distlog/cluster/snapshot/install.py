@@ -1,9 +1,9 @@
 """Installs a snapshot: replaces the node's state atomically, even across crashes.
 
     commit_snapshot   the transfer is complete -> write the marker `incoming/switch`
-                   -> replace `checkpoint`: from now on the new state counts
-    open_state     link the segments into their logs -> cut the logs to the checkpoint
-                   -> begin a new journal -> remove `incoming`
+                      -> replace `checkpoint`, which is the commit point
+    open_state        link the segments into their logs -> cut the logs to the checkpoint
+                      -> begin a new journal -> remove `incoming`
 
 Until the new `checkpoint` is durable, the old state is unchanged.
 Afterwards every start repeats `open_state` until `incoming/switch` is removed.
@@ -68,8 +68,8 @@ def commit_snapshot(
     Args:
         listings: The segments of each changed partition, staged or in this node's own log.
         durable_sequence: The durable sequence of this node's own journal.
-        disk: The disk to which the replica writes.  Its reserve pays on a full node, for which the
-            new state may be the only way to get rid of deleted records.
+        disk: The disk to which the replica writes.  If it is full, the installation may use its
+            reserve, because the snapshot may be the only way to free the space of deleted records.
 
     Raises SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete the old state
     is unchanged.
@@ -77,8 +77,8 @@ def commit_snapshot(
     for partition_id, segments in listings.items():
         _require_all(incoming, partition_id, segments)
     for log_id in image.marks():
-        # A log without records has nothing to copy.
-        # A log of this node may have a name that is not synced yet.
+        # Create and sync the directory of every log.  The transfer has made none for an empty log,
+        # and an existing directory may not be durable yet.
         disk.make_directory(incoming.own_path(log_id), durable=False)
     disk.sync_directory(incoming.topics_path)
     image = replace(image, durable_sequence=durable_sequence, syncs=())
@@ -86,7 +86,7 @@ def commit_snapshot(
     incoming.sync_names()
     _write_install_marker(disk, incoming, image)
     _require_links(disk, incoming)
-    # From here on the new state counts.
+    # This is the commit point.
     write_checkpoint(disk, checkpoint_path, image)
 
 

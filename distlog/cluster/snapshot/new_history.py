@@ -61,11 +61,12 @@ def begin_history(
     machine.last_applied_index += INDEX_JUMP + salt
     raft_index = machine.last_applied_index
     term = machine.last_applied_term + TERM_JUMP
-    aborts = [
-        EndTransaction(row.producer, is_commit=False, forced_number=row.number)
-        for row in machine.transactions.open_rows()
-        if machine.shards.is_controller
-    ]
+    aborts = []
+    if machine.shards.is_controller:
+        aborts = [
+            EndTransaction(row.producer, is_commit=False, forced_number=row.number)
+            for row in machine.transactions.open_rows()
+        ]
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
     # A client or another shard may know an epoch from an earlier jump from the same state.  If this
     # group gave out that epoch again, new blocks would be acknowledged as repeats, and not written.

@@ -35,8 +35,8 @@ from distlog.records.kafka.unpacking import NONE
 TIME_DISTANCE_MAX_MS = 1 << 53
 # A batch of this size fits in a journal entry of the usual size.
 LARGE_SIZE = 7 << 20
-# A larger batch must not grow by more than this factor over the batch that its records came from:
-# a producer may have made 64 MiB fit with a strong compression.
+# Above LARGE_SIZE, a batch is compressed again, strongly, if it exceeds its source batch by this
+# factor.  The producer may have made 64 MiB fit with a strong compression.
 GROWTH_MAX = 1.25
 
 
@@ -172,9 +172,16 @@ class SparseBatches:
         self._fields = []
         self._size = 0
         self._codec = NONE
-        count = self.next_offset - base_offset
-        attributes = codec if self._append_time is None else codec | LOG_APPEND_TIME
-        yield encode_batch(data, len(offsets), 0, 0, first, attributes, last - first, count)
+        yield encode_batch(
+            data,
+            len(offsets),
+            base_offset=0,
+            leader_epoch=0,
+            timestamp_ms=first,
+            attributes=codec if self._append_time is None else codec | LOG_APPEND_TIME,
+            greatest_delta_ms=last - first,
+            offset_count=self.next_offset - base_offset,
+        )
 
 
 def _packed(data: bytes, codec: int, source_size: int, zstd_level: int | None) -> bytes:
