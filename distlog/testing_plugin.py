@@ -52,7 +52,7 @@ def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Non
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """End the nodes before a test that sees another override of `distlog_settings`.
+    """End the nodes if the next test uses another override of `distlog_settings`.
 
     The fixtures that use the nodes end too.  pytest would keep them all for the session, with the
     settings of the first test.  It has no public way to find the overrides for a test.  If the
@@ -90,7 +90,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 def distlog_settings() -> Settings:
     """Return settings for the nodes, with the keys of the configuration file of `distlog serve`.
 
-    Override this fixture to change them.  The further key "shards" starts that many shards.
+    Override this fixture to change them.  One more key, "shards", sets the number of shards.
     """
     return {}
 

@@ -69,10 +69,10 @@ class NotAuthorized(DistlogError):
     Attributes:
         subject: The caller's name, or "anonymous".
         action: The refused action.
-        resource: A topic, group:NAME for a consumer group, transaction:ID for a transactional id, *
-            for all of them and the cluster itself.
+        resource: The name of a topic, group:NAME for a consumer group, or transaction:ID for a
+            transactional id.  * stands for all of them, and for the cluster itself.
         request_id: The id of the request in the audit log.
-        groups: The first groups of the caller's token, in quotes; None: the caller has no token.
+        groups: The first few groups in the caller's token, each in quotes.  None without a token.
     """
 
     reason = "NOT_AUTHORIZED"
@@ -153,8 +153,8 @@ class OffsetOutOfRange(DistlogError):
         offset: The requested offset.
         start_offset: The first offset that is still kept.
         high_watermark: One past the last committed record.
-        transactional_id: The open Kafka transaction behind which the record waits; "" if the
-            caller may not describe it.  None if there is no such transaction.
+        transactional_id: The id of the open Kafka transaction that hides the record from readers.
+            "" if the caller may not describe that transaction, and None if there is none.
     """
 
     reason = "OFFSET_OUT_OF_RANGE"
@@ -238,8 +238,8 @@ class NoLeader(DistlogError):
     Attributes:
         problem: What is wrong, in words.
         retry_delay_s: The seconds to wait before the next attempt.
-        transactional_id: The open Kafka transaction for which the request waits instead; "" if the
-            caller may not describe it.  None if there is no such transaction.
+        transactional_id: Set if the request waits for an open Kafka transaction: its id, or "" if
+            the caller may not describe it.  Otherwise None.
     """
 
     reason = "NO_LEADER"
@@ -369,7 +369,7 @@ class QuotaExceeded(DistlogError):
 class TooManyDelayedJobs(DistlogError):
     """A queue of the topic is at its limit of delayed jobs.
 
-    Nothing was written. Repeat it when some of them are finished.
+    Nothing was written. Repeat the request when some of these jobs are finished.
 
     Attributes:
         topic: The name of the topic.
@@ -394,7 +394,7 @@ class StorageFull(DistlogError):
     Attributes:
         path: The file or directory.
         cause: One of the causes above.
-        advice: A second remedy besides the remedy of the cause, or "".
+        advice: A further remedy, in addition to the usual one for the cause, or "".
     """
 
     reason = "STORAGE_FULL"
@@ -480,7 +480,7 @@ class OutcomeUnknown(DistlogError):
 
     Attributes:
         cause: Why the outcome is unknown.
-        advice: A remedy that replaces the one for producers, or None.
+        advice: What to do instead of the advice above, which is for producers; or None.
     """
 
     reason = "OUTCOME_UNKNOWN"
@@ -721,7 +721,7 @@ class GroupNotEmpty(DistlogError):
 class GroupProtocolMismatch(DistlogError):
     """The consumer group's members use another protocol, or a queue and a group would share a name.
 
-    Stop the members first, and the group keeps its offsets; or use another name.
+    Use another name, or stop the members first. The group then keeps its offsets.
 
     Attributes:
         group: The name of the group.
@@ -932,7 +932,7 @@ class SchemaIncompatible(DistlogError):
 class SchemaNotFound(DistlogError):
     """The schema subject, the version or the id does not exist.
 
-    List the schema subjects. `code` is that of Confluent's API.
+    List the schema subjects. `code` is the error code of Confluent's API.
 
     Attributes:
         problem: What is wrong, in words.
@@ -949,7 +949,7 @@ class SchemaNotFound(DistlogError):
 class SchemaChangeRefused(DistlogError):
     """A mode, a reference or a limit of the registry forbids the change.
 
-    Follow the text. `code` is that of Confluent's API.
+    Do what the error says. `code` is the error code of Confluent's API.
 
     Attributes:
         problem: What is wrong, in words.
@@ -1366,9 +1366,9 @@ class WorkerStuck(DistlogError):
 
 @dataclass(eq=False)
 class TransactionOpen(Unreachable):
-    """An open Kafka transaction held a table or a read back until the timeout.
+    """A table or a read waited for an open Kafka transaction until the timeout.
 
-    Nothing was written. Wait, or abort it.
+    Nothing was written. Wait for the transaction, or abort it.
 
     Attributes:
         transactional_id: The id of the open transaction; "" if the client may not describe it.
@@ -1473,9 +1473,9 @@ class LibraryUnsuitable(DistlogError):
 
 @dataclass(eq=False)
 class DataDirectoryInUse(DistlogError):
-    """Another process, or another `distlog.open` of this one, uses the data directory.
+    """Another process, or another `distlog.open` in this process, uses the data directory.
 
-    Stop that, or choose another directory.
+    Stop the process or close the log, or choose another directory.
 
     Attributes:
         path: The file or directory.
@@ -1505,7 +1505,7 @@ class DataDirectoryUnusable(DistlogError):
 
 @dataclass(eq=False)
 class JournalDirectoryUnusable(DistlogError):
-    """The directory of `--journal-dir` does not belong to the data directory as it is.
+    """distlog cannot use the directory of `--journal-dir` with this data directory.
 
     Do what the error says.
 

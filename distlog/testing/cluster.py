@@ -143,7 +143,7 @@ class Cluster:
     def topic(self) -> str:
         """An empty topic that nobody else uses.  In pytest, each test has its own topic.
 
-        Its first use creates the topic.  That use may come during an outage.
+        The first use of this property creates the topic.  That may happen during an outage.
         """
         return self._topic.use()
 
@@ -176,8 +176,8 @@ class Cluster:
         also waits until the node has all acknowledged records.
 
         Without a majority, the result has only the records that the node knows to be committed.
-        After a restart, those can be none at all: `journal` shows what is on its disk.  A topic
-        that such a node does not know has no records.
+        After a restart, the node may know of none; `journal` shows the records on its disk.  If
+        the node has no majority and does not know the topic, the result is empty.
 
         Args:
             name: The name of a node, such as "n1".
@@ -205,8 +205,9 @@ class Cluster:
 
         The result has the records of Raft's journal, and the older ones that a checkpoint has
         moved to the topic's log.  They have no offsets, because only a commit assigns those.
-        The journal also holds writes that the commit refuses, such as a repeated batch.  A trim, a
-        deletion or a move to another shard shows only after the node's next checkpoint.
+        The journal also holds writes that are refused when they are applied, such as a repeated
+        batch.  Records that were trimmed, deleted or moved to another shard stay in the result
+        until the node's next checkpoint.
 
         Args:
             name: The name of a node, such as "n1".
@@ -317,7 +318,7 @@ class Cluster:
         """Start the named nodes again with their files.  Kill them first if they run.
 
         Without names, start all nodes that do not run.
-        Returns when the nodes are ready for clients, but does not wait for a node that reaches no
+        The call waits until the nodes are ready for clients, except for nodes that reach no
         majority.  A wiped node joins as a new member, and the call returns when that node has
         caught up and votes.
 
@@ -426,7 +427,7 @@ class Cluster:
     def heal(self, *names: str) -> None:
         """End the isolation of the named nodes.  Without names, heal all nodes.
 
-        After `split`, the named nodes move to the group that was the largest.
+        After a `split`, the named nodes join the group that was the largest in that split.
 
         Args:
             names: Names of nodes, such as "n1".
