@@ -1,4 +1,4 @@
-"""Import a data directory of the system that preceded distlog.
+"""Import a data directory of proglog-rs, the system that preceded distlog.
 
 The log becomes the topic `default` in a new data directory, and its node is a cluster of its own.
 distlog checks and copies every record, and does not change the old directory.

@@ -1,8 +1,9 @@
 """Show the contents of the data directory of a stopped node.
 
-PATH is the data directory of a node, the directory of one log, or a data directory of the system
-that preceded distlog. The command changes nothing. Without a flag, it shows the node, its
-checkpoint, its journal and the segments of each partition. Each flag shows one of these in full.
+PATH is the data directory of a node, the directory of one log, or a data directory of
+proglog-rs, which preceded distlog. The command changes nothing. Without a flag, it shows the node,
+its checkpoint, its journal and the segments of each partition. Each flag shows one of these in
+full.
 
 PATH may also be DATA_DIR/backup-TIME, with the files that `recover` or `cluster rejoin` has
 replaced. The command then counts their records, and --records prints them.

@@ -1,10 +1,11 @@
 """Check the data directory of a stopped node.
 
-PATH is the data directory of a node, the directory of one log, or a data directory of the system
-that preceded distlog. The command checks every checksum, and whether the files fit together; it
-changes nothing. It reports the first fault with its file, byte and offset, and says what to do. It
-counts up to 100 faults. With --compare, it checks whether the logs of two directories have the same
-bytes, for the offsets that both have. The exit code is 1 if there is a fault or a difference.
+PATH is the data directory of a node, the directory of one log, or a data directory of
+proglog-rs, which preceded distlog. The command checks every checksum, and whether the files fit
+together; it changes nothing. It reports the first fault with its file, byte and offset, and says
+what to do. It counts up to 100 faults. With --compare, it checks whether the logs of two
+directories have the same bytes, for the offsets that both have. The exit code is 1 if there is a
+fault or a difference.
 """
 
 from __future__ import annotations
