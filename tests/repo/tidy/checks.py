@@ -228,6 +228,56 @@ def names(source: Source) -> Problems:
             yield node.lineno, f"class {node.name}: name it by what it is"
 
 
+# Each of these terms has stood for many different things, with examples of what to write instead.
+VAGUE_TERMS = {
+    "place": "index, position, offset, address, partition or location",
+    "said": "output, message or proposal",
+    "stranger": "untrusted, unidentified or unknown",
+    "told": "sent, declared or response",
+    "word": "text, name, label or part",
+}
+# The terms of an identifier in snake case, upper case or camel case.
+TERM = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
+# The identifiers that cannot change, each with its file.
+FIXED_IDENTIFIERS = {
+    # A schema in the OpenAPI description, from which users generate programs.
+    ("distlog/server/http/schemas.py", "Place"),
+    # `distlog.api` is public.  The earlier releases in a simulated cluster import these names too.
+    ("distlog/api/client_id.py", "told_client_id"),
+    ("distlog/api/login.py", "told_login"),
+    ("distlog/api/login.py", "told_token"),
+    ("distlog/api/record_size.py", "told_size"),
+}
+
+
+def vague_identifiers(source: Source) -> Problems:
+    """The product defines no identifier with a term of VAGUE_TERMS, or with its plural."""
+    if not source.is_product:
+        return
+    definitions = [(1, source.path.removesuffix(".py"))]
+    definitions += [(node.lineno, name) for node in source.nodes if (name := name_defined_by(node))]
+    for line, name in definitions:
+        if (source.path, name) in FIXED_IDENTIFIERS:
+            continue
+        for term in TERM.findall(name):
+            if instead := VAGUE_TERMS.get(term.lower().removesuffix("s")):
+                yield line, f"{name} has the term {term!r}: say what it holds, such as {instead}"
+
+
+def name_defined_by(node: ast.AST) -> str | None:
+    """Return the name that a node defines.  A mere use defines none: it may name a library's."""
+    match node:
+        case ast.Name(id=name, ctx=ast.Store()) | ast.Attribute(attr=name, ctx=ast.Store()):
+            return name
+        case ast.ClassDef(name=name) | ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
+            return name
+        case ast.arg(arg=name) | ast.alias(asname=name) | ast.ExceptHandler(name=name):
+            return name
+        case ast.MatchAs(name=name) | ast.MatchStar(name=name) | ast.MatchMapping(rest=name):
+            return name
+    return None
+
+
 CHECKS: tuple[Callable[[Source], Problems], ...] = (
     loop_methods,
     words,
@@ -236,6 +286,7 @@ CHECKS: tuple[Callable[[Source], Problems], ...] = (
     imported_tests,
     guessed_causes,
     names,
+    vague_identifiers,
 )
 
 

@@ -46,6 +46,17 @@ PLANTED = [
     (checks.names, "distlog/utils.py", ""),
     (checks.names, "distlog/server/error_handler.py", ""),
     (checks.names, "distlog/server/tails.py", "class TailManager: ..."),
+    (checks.vague_identifiers, "distlog/cluster/queue_places.py", ""),
+    (checks.vague_identifiers, "distlog/storage/log.py", "class Place: ..."),
+    (checks.vague_identifiers, "distlog/storage/log.py", "class EntryPlaces: ..."),
+    (checks.vague_identifiers, "distlog/storage/log.py", "async def told_size(): ..."),
+    (checks.vague_identifiers, "distlog/storage/log.py", "report = lambda _words: None"),
+    (checks.vague_identifiers, "distlog/storage/log.py", "self._strangers = {}"),
+    (checks.vague_identifiers, "distlog/storage/log.py", "DISK_WORDS: dict"),
+    (checks.vague_identifiers, "distlog/storage/log.py", "[1 for _, said in pairs]"),
+    (checks.vague_identifiers, "distlog/storage/log.py", "from a import b as place"),
+    (checks.vague_identifiers, "distlog/storage/log.py", "match a:\n    case [place]: ..."),
+    (checks.vague_identifiers, "distlog/server/http/schemas.py", "place = 1"),
 ]
 
 ALLOWED = [
@@ -68,6 +79,10 @@ ALLOWED = [
     ),
     (checks.silences, "tests/server/test_calls.py", "def test_a(): pytest.skip('no disk')"),
     (checks.names, "distlog/server/interceptors.py", "class Interceptor: ..."),
+    (checks.vague_identifiers, "distlog/cluster/placement.py", "password = replace(keywords)"),
+    (checks.vague_identifiers, "distlog/cli/admin/moves.py", "fill(text, break_long_words=False)"),
+    (checks.vague_identifiers, "distlog/server/http/schemas.py", "class Place: ..."),
+    (checks.vague_identifiers, "tests/unit/test_a.py", "words = text.split()"),
 ]
 
 
