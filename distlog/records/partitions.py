@@ -78,9 +78,9 @@ def _partitions_by_size(keys: Sequence[bytes], partition_count: int) -> list[int
 def _positive_hashes(keys: Sequence[bytes], size: int) -> tuple[int, ...]:
     """Return `murmur2` without its sign bit, for keys of one size.
 
-    One long integer has a lane of 64 bits for each key, which holds any product of two words.  So
-    each step of `murmur2` serves all keys at once.  NumPy would be faster, but it takes 160 ms to
-    import, and releases the GIL at each step.
+    One long integer has a lane of 64 bits for each key, which holds any product of two 32-bit
+    blocks.  So each step of `murmur2` serves all keys at once.  NumPy would be faster, but it takes
+    160 ms to import, and releases the GIL at each step.
     """
     padding = bytes(-size % 8)
     block_pairs = memoryview(padding.join(keys) + padding).cast("Q")

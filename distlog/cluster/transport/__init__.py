@@ -14,7 +14,7 @@ runs this code on virtual time.  docs/change/protocol.md describes the bytes.
 Invariants
 - No frame travels before the handshake ends.  In the handshake, each end sends its node id, the
   random id of its data directory and its cluster id, and accepts the other end.  A node with a
-  known name and a wiped disk is a stranger.  A refused node learns the reason, and logs it.
+  known name and a wiped disk is another node.  A refused node learns the reason, and logs it.
 - Each pair of nodes has one live connection.  A peer that dials again replaces the old connection
   at once, even if that connection is healthy.  `pairing` makes both ends choose the same
   connection.  A replaced connection delivers nothing after `peer_disconnected`.
@@ -25,8 +25,8 @@ Invariants
   other end sent between the same two events: in order, without gaps or duplicates.  The last frames
   may be lost, because nothing is sent twice.
 - `send` only queues.  It never calls back, so any code may call it, even an event handler.
-- Everything has a limit (`limits`): the bytes and the time of a handshake, strangers, frames,
-  queues and silence.
+- Everything has a limit (`limits`): the bytes and the time of a handshake, unidentified
+  connections, frames, queues and silence.
 - Invalid bytes from a peer close its connection, and have no other effect.  The names that a peer
   sends are only compared and logged.
 - Before the cluster has formed, connections only exchange greetings (`hello_received`).

@@ -67,7 +67,7 @@ class ColumnReader:
     def __init__(self, data: bytes | memoryview) -> None:
         """Prepare to read from `data`, which has at least 8 bytes."""
         self._data = data
-        # The *word* at each position: the eight bytes from there on, as one number.  It is
+        # The uint64 at each position: the eight bytes from there on, as one number.  It is
         # little-endian, like the groups of a varint.
         self._uint64s = np.ndarray(len(data) - 7, dtype="<u8", buffer=data, strides=(1,))
 
@@ -150,11 +150,11 @@ class ColumnReader:
             guess_end = position + distance * min(guess_count, count - done)
             uint64s = self._uint64s[position:guess_end:distance]
             if not len(uint64s):
-                # The last record is shorter than a word.
+                # The last record is shorter than a uint64.
                 starts[done:], position = walk(self._data, position, count - done)
                 break
             differs = ((uint64s ^ uint64s[0]) & mask).astype(bool)
-            # The first word never differs, so `argmax` returns 0 only if all are equal.
+            # The first one never differs, so `argmax` returns 0 only if all are equal.
             equal_count = int(differs.argmax()) or len(uint64s)
             starts[done : done + equal_count] = position + distance * np.arange(equal_count)
             done = done + equal_count
@@ -171,7 +171,7 @@ class ColumnReader:
         return starts, position
 
     def _uint64s_at(self, at: Numbers) -> npt.NDArray[np.uint64]:
-        """Return the word at each position, padded with zeros at the end of the data.
+        """Return the uint64 at each position, padded with zeros at the end of the data.
 
         Raises IndexError for positions beyond the data.
         """
@@ -279,13 +279,13 @@ def walk(data: bytes | memoryview, position: int, count: int) -> tuple[list[int]
 
 @cache
 def _byte_masks() -> npt.NDArray[np.uint64]:
-    """Return the masks of a word's first 0 to 8 bytes."""
+    """Return the masks of a uint64's first 0 to 8 bytes."""
     return np.array([(1 << 8 * size) - 1 for size in range(9)], dtype=np.uint64)
 
 
 @cache
 def _high_bits() -> npt.NDArray[np.uint64]:
-    """Return the masks of the high bits in a word's first 0 to 8 bytes."""
+    """Return the masks of the high bits in a uint64's first 0 to 8 bytes."""
     return _byte_masks() & np.uint64(0x8080_8080_8080_8080)
 
 

@@ -31,7 +31,7 @@ class ConsoleLimits:
     bodies_size_max: int = 48 * MIB
     # A body with a schema, which is a string in it: JSON's escapes make it larger.
     schema_body_size_max: int = 4 * MIB
-    # The body of a login.  It is outside the quota for bodies, which strangers could use up.
+    # The body of a login.  It is outside the quota for bodies, which anybody could use up.
     login_size_max: int = 20 * KIB
     # Pages and search steps under way, until the client has taken the response.
     read_count_max: int = 32
