@@ -92,8 +92,8 @@ class Offsets:
         return cls(*name, offsets.start, offsets.stop - 1)
 
     def __str__(self) -> str:
-        place = f"topic {printable(self.topic)}, partition {self.partition}"
-        return f"{place}, offsets {self.first} to {self.last}"
+        partition = f"topic {printable(self.topic)}, partition {self.partition}"
+        return f"{partition}, offsets {self.first} to {self.last}"
 
 
 class Repository:
@@ -297,8 +297,8 @@ class Repository:
         meter = Meter(progress, manifest.size)
         found = []
         for shard in manifest.saved:
-            place = f"shard {shard}: " if manifest.is_sharded else ""
-            found += [place + each for each in self._problems_of(manifest, shard, meter)]
+            prefix = f"shard {shard}: " if manifest.is_sharded else ""
+            found += [prefix + each for each in self._problems_of(manifest, shard, meter)]
         return found
 
     def _problems_of(self, manifest: Manifest, shard: int, meter: Meter) -> list[str]:
@@ -323,8 +323,8 @@ class Repository:
                 if not is_damage(error):
                     raise
                 offsets = range(segment.listing.base_offset, segment.listing.next_offset)
-                place = Offsets.of(contents.image, segment.log_id, offsets)
-                found[segment] = f"{error.problem} ({place})"
+                lost = Offsets.of(contents.image, segment.log_id, offsets)
+                found[segment] = f"{error.problem} ({lost})"
 
         with transfers:
             for segment in contents.segments:

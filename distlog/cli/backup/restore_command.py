@@ -208,18 +208,18 @@ def _notes(restored: Restored, target: Target) -> Iterator[str]:
 
 
 def _loss_notes(loss: Loss) -> Iterator[str]:
-    place = f"topic {printable(loss.topic)}, partition {loss.partition}"
+    name = f"topic {printable(loss.topic)}, partition {loss.partition}"
     for first, last in loss.lost:
-        yield f"LOST: {place}, offsets {first} to {last}"
+        yield f"LOST: {name}, offsets {first} to {last}"
     if loss.hidden:
         records = count_text(sum(last - first + 1 for first, last in loss.hidden), "record")
         yield (
-            f"HIDDEN: {place}, all {records} of transactions in the offsets {loss.hidden[0][0]} to "
+            f"HIDDEN: {name}, all {records} of transactions in the offsets {loss.hidden[0][0]} to "
             f"{loss.hidden[-1][1]} count as aborted, because their outcome is lost (--json lists "
             "them)"
         )
     if loss.deleted_keys_may_return:
-        yield f"deleted keys and older values may return in {place}"
+        yield f"deleted keys and older values may return in {name}"
 
 
 def _some(topics: Sequence[str]) -> str:

@@ -664,8 +664,8 @@ def garbage_of(store: ObjectStore, cluster_id: str, horizon: Horizon) -> list[st
     for key, _ in store.list(cluster_prefix(cluster_id)):
         # A node that crashes during an upload leaves a partial file in a directory.
         segment_key = key.partition(PARTIAL)[0].removesuffix(PAGES_SUFFIX)
-        place = parse_key(cluster_id, segment_key)
-        if place is not None and horizon.is_garbage(*place):
+        parsed = parse_key(cluster_id, segment_key)
+        if parsed is not None and horizon.is_garbage(*parsed):
             keys.append(key)
             if len(keys) == ARCHIVED_COUNT_MAX:
                 break

@@ -17,7 +17,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     job_list      lists the unfinished jobs, with their last_errors and Celery's task_names
     job_changes   retries and cancels single jobs
     redrive       sends dead letters back
-    settling      proposes outcomes and dead letters; dead_letter_places: where these go
+    settling      proposes outcomes and dead letters; dead_letter_targets: where these go
     wakeups       knows which partitions have work, and wakes one waiting member
     folding       folds the delayed jobs beyond a queue's limit into few rows
     read_ahead    reads delayed jobs shortly before they are due

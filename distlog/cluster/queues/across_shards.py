@@ -71,8 +71,8 @@ class QueuesAcrossShards:
 
     async def _find_delays(self, name: str) -> None:
         """Make the counts of a queue cover its newest delayed jobs.  Raises QueueNotFound."""
-        places = self._coordinator.unread_of(self._coordinator.queue(name))
-        await self._coordinator.unread_delays.search(places)
+        backlogs = self._coordinator.unread_of(self._coordinator.queue(name))
+        await self._coordinator.unread_delays.search(backlogs)
 
     async def describe_all(self, names: Sequence[str]) -> AsyncIterator[QueueView]:
         """Describe queues in order.  Those that are deleted meanwhile are left out."""

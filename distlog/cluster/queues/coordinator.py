@@ -12,7 +12,7 @@ from typing import Any
 from distlog.base.runtime import Worker
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic
-from distlog.cluster.queues.dead_letter_places import DeadLetterPlaces
+from distlog.cluster.queues.dead_letter_targets import DeadLetterTargets
 from distlog.cluster.queues.disk_cache import DiskCache
 from distlog.cluster.queues.dispatch import Member
 from distlog.cluster.queues.folding import Folding
@@ -68,9 +68,9 @@ class QueueCoordinator:
         self.records = RecordCache(reads, worker, disk_cache)
         self.unread_delays = UnreadDelays(reads, worker)
         self.starts = Starts(attachment, reads, writes, clock, shards.owners)
-        places = DeadLetterPlaces(attachment, writes, shards)
+        targets = DeadLetterTargets(attachment, writes, shards)
         self.settling = Settling(
-            attachment, writes, self.records, places, clock, self.running.update
+            attachment, writes, self.records, targets, clock, self.running.update
         )
         self._outcomes = Outcomes(self.running, self.settling, capacity, clock)
         self.takes = Takes(

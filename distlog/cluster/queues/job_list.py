@@ -51,7 +51,7 @@ class Rank(IntEnum):
 
 
 class JobCursor(NamedTuple):
-    """A place in the list."""
+    """A position in the list."""
 
     rank: int = 0
     topic: str = ""
@@ -98,7 +98,7 @@ class JobQuery:
     count_max: int
 
 
-class Place(NamedTuple):
+class PartitionQueue(NamedTuple):
     """A queue in one partition."""
 
     partition: Partition
@@ -129,36 +129,38 @@ class JobList:
         return [job for _, job in found]
 
     async def _find(self, query: JobQuery) -> list[tuple[Partition, JobView]]:
-        places = self._places(query)
+        parts = self._partition_queues(query)
         found: list[tuple[Partition, JobView]] = []
         for rank in Rank:
-            async for place in paced(places, PARTITIONS_PER_STEP):
-                start = JobCursor(rank, *place.partition.name)
+            async for part in paced(parts, PARTITIONS_PER_STEP):
+                start = JobCursor(rank, *part.partition.name)
                 if start[:3] >= query.cursor[:3]:
                     first = max(start, query.cursor).offset
-                    jobs = await self._jobs(place, rank, first, query.count_max - len(found))
-                    found += [(place.partition, job) for job in jobs]
+                    jobs = await self._jobs(part, rank, first, query.count_max - len(found))
+                    found += [(part.partition, job) for job in jobs]
                 if len(found) == query.count_max:
                     return found
         return found
 
-    def _places(self, query: JobQuery) -> list[Place]:
+    def _partition_queues(self, query: JobQuery) -> list[PartitionQueue]:
         queue = self._coordinator.queue(query.queue)
-        places = []
+        parts = []
         for topic in self._coordinator.find_topics(query.topics):
             for partition in topic.own_partitions:
                 position = queue.stored.positions.get(partition.partition_id)
                 if position is not None:
                     dispatcher = queue.current_dispatcher(partition.partition_id)
-                    places.append(Place(partition, position, dispatcher))
-        return sorted(places, key=lambda each: each.partition.name)
+                    parts.append(PartitionQueue(partition, position, dispatcher))
+        return sorted(parts, key=lambda each: each.partition.name)
 
-    async def _jobs(self, place: Place, rank: Rank, first: int, count_max: int) -> list[JobView]:
+    async def _jobs(
+        self, part: PartitionQueue, rank: Rank, first: int, count_max: int
+    ) -> list[JobView]:
         """Return the first jobs of one rank in one partition, from an offset on."""
         jobs = []
-        for offsets in self._candidates(place, rank, max(first, place.partition.start_offset)):
+        for offsets in self._candidates(part, rank, max(first, part.partition.start_offset)):
             for count, offset in enumerate(offsets, 1):
-                job = self._job_at(place, offset)
+                job = self._job_at(part, offset)
                 if job is not None and job.cursor.rank == rank:
                     jobs.append(job)
                 if len(jobs) == count_max:
@@ -168,13 +170,13 @@ class JobList:
             await asyncio.sleep(0)
         return jobs
 
-    def _candidates(self, place: Place, rank: Rank, first: int) -> Iterator[Iterable[int]]:
+    def _candidates(self, part: PartitionQueue, rank: Rank, first: int) -> Iterator[Iterable[int]]:
         """Yield the offsets that may have a rank, ascending, and in parts that are quick to find.
 
         The position may change between two parts.
         """
-        position = place.position
-        dispatcher = place.dispatcher
+        position = part.position
+        dispatcher = part.dispatcher
         if rank is Rank.HAS_FAILED and position.rows.usage.retry_row_count:
             for rows, within in _parts_of(position, first, position.cursor):
                 yield _offsets_of(rows[_have_failed(rows)], within)
@@ -199,9 +201,9 @@ class JobList:
                 first = within.stop
         yield from pending_offsets(position, range(first, 1 << 64), now_ms, ROWS_PER_STEP)
 
-    def _job_at(self, place: Place, offset: int) -> JobView | None:
+    def _job_at(self, part: PartitionQueue, offset: int) -> JobView | None:
         """Describe a job; None if it is finished, or only waits for a worker."""
-        partition, position, dispatcher = place
+        partition, position, dispatcher = part
         lock = None if dispatcher is None else dispatcher.locks.get(offset)
         # In an embedded log, the position has the row that a locked job would have after a crash.
         row = position.row_at(offset) if lock is None else lock.row

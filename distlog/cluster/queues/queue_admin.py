@@ -19,7 +19,7 @@ from distlog.cluster.queues.changes import (
     start_queue,
 )
 from distlog.cluster.queues.coordinator import QueueCoordinator
-from distlog.cluster.queues.dead_letter_places import check_dead_letter_topic
+from distlog.cluster.queues.dead_letter_targets import check_dead_letter_topic
 from distlog.cluster.queues.dispatch import Dispatcher
 from distlog.cluster.queues.running_queues import RunningQueue
 from distlog.cluster.queues.shard_calls import call_shards

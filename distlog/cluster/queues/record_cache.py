@@ -129,29 +129,29 @@ class UnpackedBatches:
         # A stored batch may join several producers' batches.  These are their first offsets.
         self._firsts: list[int] = []
         # For each producer's batch: the stored batch that holds it, and its slice of the frames.
-        self._places: list[tuple[StoredBatch, slice]] = []
+        self._frame_slices: list[tuple[StoredBatch, slice]] = []
         self._unpacked: dict[int, LazyBatch | Callable[[int], KafkaRecord]] = {}
         # The total size of the Kafka batches that were unpacked.
         self.size = 0
         for batch in batches:
             if not batch.attributes & ATTRIBUTE_KAFKA:
                 self._firsts.append(batch.base_offset)
-                self._places.append((batch, slice(None)))
+                self._frame_slices.append((batch, slice(None)))
                 continue
             with batch.guard():
                 for first, _, start, stop in kafka_batches(batch):
                     self._firsts.append(first)
-                    self._places.append((batch, slice(start, stop)))
+                    self._frame_slices.append((batch, slice(start, stop)))
 
     def records_at(self, offset: int) -> tuple[KafkaRecord, ...]:
         """Return a tuple of the record with this offset; empty for a gap.  Raises CorruptBatch."""
         number = bisect_right(self._firsts, offset) - 1
-        batch, place = self._places[number]
+        batch, frame_slice = self._frame_slices[number]
         with batch.guard():
             found = self._unpacked.get(number)
             if found is None:
                 if batch.attributes & ATTRIBUTE_KAFKA:
-                    found = LazyBatch(batch.frames[place], self._firsts[number])
+                    found = LazyBatch(batch.frames[frame_slice], self._firsts[number])
                     self.size += found.size
                 else:
                     found = native_reader(batch)
@@ -352,7 +352,7 @@ class RecordCache:
         within = range(max(batches[0].base_offset, partition.start_offset), batches[-1].next_offset)
         lines = lines_in(within, min(line_size // PICK_OVERHEAD_SIZE, CHUNK_COUNT_MAX))
         # The first job of each line, then the second, and so on.
-        ranked = sorted([place for line in lines for place in enumerate(line)])
+        ranked = sorted([pair for line in lines for pair in enumerate(line)])
         others = [other for _, other in ranked[:CHUNK_COUNT_MAX]]
         plan = self._plan(key, offset, others, line_size * len(lines))
         self._keep_picks(key, await self._decode_picks(batches, *plan))

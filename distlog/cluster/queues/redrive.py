@@ -236,10 +236,10 @@ class Redrive:
             if isinstance(target, Partition):
                 letters.append((target, record))
                 continue
-            place = (
+            location = (
                 f"offset {record.offset} of {source.name.topic}, partition {source.name.partition},"
             )
-            step.refusal = step.refusal or f"the dead letter at {place} cannot go back: {target}"
+            step.refusal = step.refusal or f"the dead letter at {location} cannot go back: {target}"
             if not skips:
                 step.ends = {}
                 return letters, record.offset

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from distlog.base.throttle import Throttle
-from distlog.cluster.queues.dead_letter_places import DeadLetterPlaces
+from distlog.cluster.queues.dead_letter_targets import DeadLetterTargets
 from distlog.cluster.queues.dispatch import ONLY_FOR, Dispatcher
 from distlog.cluster.queues.last_errors import REASON_LENGTH_MAX, LastErrors
 from distlog.cluster.queues.record_cache import RecordCache
@@ -53,7 +53,7 @@ class Settling:
         attachment: Attachment,
         writes: Writes,
         records: RecordCache,
-        places: DeadLetterPlaces,
+        targets: DeadLetterTargets,
         clock: LeaderClock,
         changed: Callable[[Dispatcher], None],
     ) -> None:
@@ -65,7 +65,7 @@ class Settling:
         self._attachment = attachment
         self._writes = writes
         self._records = records
-        self._places = places
+        self._targets = targets
         self._clock = clock
         self._changed = changed
         self._throttle = Throttle(WARN_INTERVAL_S)
@@ -294,7 +294,7 @@ class Settling:
     ) -> bool:
         source = dispatcher.partition
         offset = row.first
-        target = await self._places.target(source, settings.dead_letter_topic)
+        target = await self._targets.target(source, settings.dead_letter_topic)
         # A placeholder, in case the record was trimmed or compacted away.
         gone = KafkaRecord(offset, None, None, (), 0)
         record = gone

@@ -133,8 +133,10 @@ class Starts:
             for partition_id, ends in (await self._owners.foreign(foreign)).items():
                 cursor = ends.stable_offset if committed else ends.high_watermark
                 if start.timestamp_ms is not None:
-                    place = foreign[partition_id]
-                    cursor = (await self._owners.offset_for_time(place, start.timestamp_ms)).offset
+                    partition_name = foreign[partition_id]
+                    cursor = (
+                        await self._owners.offset_for_time(partition_name, start.timestamp_ms)
+                    ).offset
                 cursors.append((partition_id, cursor))
         command = StartOnShards(name, ((topic.topic_id, start),), tuple(cursors))
         await start_on_shards(self._attachment, self._writes, command, check)

@@ -142,9 +142,9 @@ class UnreadDelays:
         is_found = index < len(findings.offsets) and findings.offsets[index] == offset
         return findings.times_ms[index] if is_found else 0
 
-    def keep_only(self, places: Sequence[Unread]) -> None:
+    def keep_only(self, backlogs: Sequence[Unread]) -> None:
         """Forget the other positions, and the jobs that workers have reached."""
-        kept = {each.position: (each.reads_committed, each.has_delays) for each in places}
+        kept = {each.position: (each.reads_committed, each.has_delays) for each in backlogs}
         self._found = {
             key: each for key, each in self._found.items() if kept.get(key) == each.settings
         }
@@ -161,45 +161,45 @@ class UnreadDelays:
                     column[:passed_count] = array("q", left.tobytes())
         self._count = sum(len(each.offsets) + len(each.gap_ends) for each in self._found.values())
 
-    async def search(self, places: Sequence[Unread]) -> None:
+    async def search(self, backlogs: Sequence[Unread]) -> None:
         """Search some more of the unread records.  Small backlogs come first."""
         read_count = 0
-        for place in sorted(places, key=lambda each: each.end - self._next_offset(each)):
+        for backlog in sorted(backlogs, key=lambda each: each.end - self._next_offset(each)):
             # A worker meets the same problem, and then the leader reports it.
             with contextlib.suppress(DistlogError):
-                while self._next_offset(place) < place.end:
+                while self._next_offset(backlog) < backlog.end:
                     if read_count == READ_COUNT_MAX or self._count >= DELAYED_COUNT_MAX:
                         return
                     read_count += 1
-                    await self._read(place)
+                    await self._read(backlog)
 
-    def _findings(self, place: Unread) -> Findings:
-        settings = place.reads_committed, place.has_delays
-        return self._found.setdefault(place.position, Findings(settings))
+    def _findings(self, backlog: Unread) -> Findings:
+        settings = backlog.reads_committed, backlog.has_delays
+        return self._found.setdefault(backlog.position, Findings(settings))
 
-    def _next_offset(self, place: Unread) -> int:
-        partition = place.partition
-        findings = self._findings(place)
+    def _next_offset(self, backlog: Unread) -> int:
+        partition = backlog.partition
+        findings = self._findings(backlog)
         # Counts are not worth a download from the object store.
         local_offset = max(partition.start_offset, partition.log.start_offset)
-        findings.end = _first_unread(place.position, max(findings.end, local_offset))
+        findings.end = _first_unread(backlog.position, max(findings.end, local_offset))
         return findings.end
 
-    async def _read(self, place: Unread) -> None:
-        first = self._next_offset(place)
+    async def _read(self, backlog: Unread) -> None:
+        first = self._next_offset(backlog)
         batches = await self._reads.read(
-            place.partition.name,
+            backlog.partition.name,
             first,
             size_max=READ_SIZE,
             consistency=Consistency.LOCAL,
-            uncommitted=not place.reads_committed,
+            uncommitted=not backlog.reads_committed,
             waits=False,
         )
         delayed = [
-            each for each in batches if place.has_delays and DELAY_HEADER in bytes(each.frames)
+            each for each in batches if backlog.has_delays and DELAY_HEADER in bytes(each.frames)
         ]
         jobs = await self._worker.submit(_delayed_jobs, delayed, first) if delayed else []
-        findings = self._findings(place)
+        findings = self._findings(backlog)
         for offset, due_ms in jobs:
             # Another search may have read the same records meanwhile.
             if offset >= findings.end:

@@ -124,18 +124,18 @@ class QueueUpkeep:
         return usage.delayed_count + usage.retry_row_count
 
     async def _search_unread(self) -> None:
-        places = [
+        backlogs = [
             each for queue in self._running.by_name.values() for each in self.unread_of(queue)
         ]
-        self._unread_delays.keep_only(places)
-        await self._unread_delays.search(places)
+        self._unread_delays.keep_only(backlogs)
+        await self._unread_delays.search(backlogs)
 
     def unread_of(self, queue: RunningQueue) -> list[Unread]:
         """Return the partitions in which a queue may have unread delayed jobs or aborted ones."""
         state = self._attachment.state
         reads_committed = queue.settings.reads_committed
         has_delays = queue.settings.has_delays
-        places = []
+        backlogs = []
         for partition_id, position in queue.stored.positions.items():
             has_aborts = reads_committed and state.transactions.partitions.aborted(partition_id)
             # A trim drops its aborted ranges, but the sweep still needs their gaps.
@@ -145,8 +145,8 @@ class QueueUpkeep:
             if partition is not None and position.first_unfinished < (
                 end := self._running.readable_end(queue, partition)
             ):
-                places.append(Unread(partition, position, end, reads_committed, has_delays))
-        return places
+                backlogs.append(Unread(partition, position, end, reads_committed, has_delays))
+        return backlogs
 
     async def _sweep(self) -> None:
         """Finish and report the unfinished records that were trimmed.
@@ -161,10 +161,10 @@ class QueueUpkeep:
             for partition_id in running.dispatchers.keys() - running.stored.positions.keys():
                 self._running.dispatcher(name, running, partition_id)
             running.wakeups.drop_unused_feeds()
-        places = [
+        queue_partitions = [
             (name, each) for name, queue in state.queues.by_name.items() for each in queue.positions
         ]
-        async for name, partition_id in paced(places, SWEPT_PER_STEP):
+        async for name, partition_id in paced(queue_partitions, SWEPT_PER_STEP):
             with contextlib.suppress(DistlogError):
                 while await self._finish_trimmed(name, partition_id):
                     pass

@@ -81,8 +81,8 @@ class Readiness:
     @property
     def text(self) -> str:
         """Return the readiness as one human-readable line."""
-        words = f"{'ready' if self.is_ready else 'not ready'}: {self.state}"
-        return f"{words}: {self.problem}" if self.problem else words
+        summary = f"{'ready' if self.is_ready else 'not ready'}: {self.state}"
+        return f"{summary}: {self.problem}" if self.problem else summary
 
 
 # The states of a node.  A node is ready only in the first two states.

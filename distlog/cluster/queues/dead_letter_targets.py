@@ -29,7 +29,7 @@ logger = logging.getLogger("distlog.consensus.queues")
 ADD_PARTITION = Method("AddDeadLetterPartition", str, type(None))
 
 
-class DeadLetterPlaces:
+class DeadLetterTargets:
     """Finds partitions for this shard, and on shard 0 adds them for all shards."""
 
     def __init__(self, attachment: Attachment, writes: Writes, shards: Shards) -> None:
@@ -70,8 +70,8 @@ class DeadLetterPlaces:
         moving_ids = state.moves.moving_ids
         is_moving = source.partition_id in moving_ids
         own = topic.own_partitions
-        places = [each for each in own if (each.partition_id in moving_ids) == is_moving] or own
-        return places[source.name.partition % len(places)]
+        candidates = [each for each in own if (each.partition_id in moving_ids) == is_moving] or own
+        return candidates[source.name.partition % len(candidates)]
 
     async def _add_partition(self, origin: Origin, name: str) -> None:
         async with self._adding:
