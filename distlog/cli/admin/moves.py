@@ -118,14 +118,17 @@ def _add_start_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--allow-split",
         action="store_true",
-        help="let a topic end up on several shards, although Python's transactions then lose it",
+        help=(
+            "let a topic end up on several shards, although Python's transactions can then no "
+            "longer write to it"
+        ),
     )
     parser.add_argument(
         "--allow-leaving-first-shard",
         action="store_true",
         help=(
             "let a topic leave shard 0, although older Python clients and Python's "
-            "transactions that commit offsets then lose it"
+            "transactions that commit offsets can then no longer use it"
         ),
     )
 

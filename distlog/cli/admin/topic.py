@@ -162,7 +162,7 @@ def _add_configure(actions: Any) -> None:
         action="store_true",
         help=(
             "let a topic on one shard gain another, although older Python clients and "
-            "Python's transactions then lose the topic"
+            "Python's transactions can then no longer use it"
         ),
     )
     configure.add_argument(
@@ -495,7 +495,7 @@ def _print_lifted_guards(
     if len(before.shards) == 1 and len(after.shards) > 1 and not namespace.allow_split:
         print_warning(
             "--force lifted the guard against a second shard: Python clients before 0.5.0 and "
-            "Python's transactions lose the topic. --allow-split lifts only this guard"
+            "Python's transactions can no longer use the topic. --allow-split lifts only this guard"
         )
 
 
