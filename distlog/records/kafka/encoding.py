@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from itertools import chain, count, pairwise, repeat
+from itertools import pairwise
 
 import google_crc32c
 
@@ -112,17 +112,6 @@ def encode_placed(index: int, fields: bytes, delta_ms: int = 0) -> bytes:
     """
     head = b"\0" + _varint(delta_ms) + _varint(index)
     return b"".join((_varint(len(head) + len(fields)), head, fields))
-
-
-def encode_in_order(fields: Sequence[bytes], deltas_ms: Sequence[int]) -> bytes:
-    """Return the results of `encode_placed` for the indexes from 0 on, joined.
-
-    This needs no NumPy, which a client should not have to import.
-    """
-    parts = zip(repeat(b"\0"), map(_varint, deltas_ms), map(_varint, count()), fields)
-    records = list(map(b"".join, parts))
-    sizes = map(_varint, map(len, records))
-    return b"".join(chain.from_iterable(zip(sizes, records, strict=True)))
 
 
 def encode_all_placed(indexes: Numbers, fields: Sequence[bytes], deltas_ms: Numbers) -> bytes:

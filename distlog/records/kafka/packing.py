@@ -14,7 +14,7 @@ from typing import Literal
 import cramjam
 
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block, crc32c
-from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_in_order
+from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 from distlog.records.kafka.fetching import encoded_records
 from distlog.records.kafka.header import (
     ATTRIBUTES_POSITION,
@@ -103,7 +103,8 @@ def kafka_block(records: Sequence[bytes]) -> Block:
     greatest = max(times)
     assert first > NO_TIME or greatest == NO_TIME, "the leader sets all times of a batch, or none"
     fields = [record[TIMESTAMP.size :] for record in records]
-    data = encode_in_order(fields, [time - first for time in times])
+    deltas_ms = [time - first for time in times]
+    data = b"".join(map(encode_placed, range(len(records)), fields, deltas_ms))
     return Block.from_kafka(encode_batch(data, len(records), 0, 0, first, 0, greatest - first))
 
 
