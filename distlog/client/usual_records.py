@@ -71,6 +71,11 @@ def usual_record(value: object, key: object, headers: Any) -> bytes | None:
     return b"".join(parts)
 
 
+def structured_value(value: bytes) -> bytes:
+    """Return a record without a key and headers as `records.structured` does."""
+    return (_VALUE_PREFIXES.get(len(value)) or _value_prefix(len(value))) + value
+
+
 def value_behind_key(record: bytes, key: bytes) -> bytes | None:
     """Return the value of a structured record; None if that value is empty or follows headers."""
     tag_position = len(_KEY_PREFIXES.get(len(key)) or _key_prefix(len(key))) + len(key)

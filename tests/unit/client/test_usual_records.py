@@ -5,8 +5,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import usual_records
-from distlog.client.records import NULLABLE, STRUCTURED, as_nullable, encoded, structured
-from distlog.client.usual_records import NAME_LENGTH_MAX, PREFIX_COUNT_MAX, usual_record
+from distlog.client.records import (
+    NULLABLE,
+    STRUCTURED,
+    TIMED,
+    as_nullable,
+    encoded,
+    simplest_form,
+    structured,
+)
+from distlog.client.usual_records import (
+    NAME_LENGTH_MAX,
+    PREFIX_COUNT_MAX,
+    structured_value,
+    usual_record,
+)
 from distlog.client.values import NULL, NewRecord
 from distlog.records.delays import DELIVER_AT
 from tests.support.sample import examples
@@ -25,6 +38,7 @@ def test_bytes_equal_protobufs(value, key, pairs, kind):
     found = usual_record(value, key, headers)
     if key is None and not headers:
         assert found is value
+        assert structured_value(value) == structured(value, None, ())
     else:
         assert found is not value
         assert found == structured(value, key, headers.items() if kind is dict else headers)
@@ -35,6 +49,13 @@ def test_bytes_equal_protobufs(value, key, pairs, kind):
 def test_conversion_keeps_the_whole_record(value, key, pairs):
     converted = as_nullable(structured(value, key, pairs), STRUCTURED, key)
     assert converted == encoded(NewRecord(value, key, pairs), NULLABLE)
+
+
+@settings(max_examples=examples(200))
+@given(CONTENTS, st.none() | CONTENTS, HEADERS, st.integers(0, 1 << 42))
+def test_record_with_a_time_is_encoded_as_in_a_batch(value, key, pairs, time_ms):
+    expected = encoded(NewRecord(value, key, pairs), TIMED, time_ms)
+    assert simplest_form(value, key, pairs, time_ms) == (expected, TIMED)
 
 
 @pytest.mark.parametrize(
