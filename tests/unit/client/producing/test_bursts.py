@@ -1,12 +1,14 @@
 """A burst leaves a window exactly as its single records would, and the intake ends cleanly."""
 
 import asyncio
+import sys
 from random import Random
 from types import SimpleNamespace
 
 import pytest
 
 import distlog
+from distlog.client.producing.intake import ITEM_COST
 from distlog.client.producing.pages import Page
 from distlog.client.producing.producer import Producer
 from distlog.client.producing.window import ALONE_SIZE_MIN, BatchLimits, Window
@@ -92,6 +94,23 @@ async def test_burst_ends_with_the_record_that_fills_the_window(record_count_max
     for _ in range(1000):
         producer.intake.take_ready()
     assert 50_000 <= window.cost < 50_150
+    await stop(producer)
+
+
+async def test_intake_counts_records_that_arrive_during_a_pop():
+    def switch_threads(_frame, event, _argument):
+        if event == "c_return":
+            producer.give(**RECORD, sink=Page())
+
+    producer = producer_with(BatchLimits(), 1)
+    intake = producer.intake
+    producer.give(**RECORD, sink=Page())
+    sys.setprofile(switch_threads)
+    try:
+        intake.pop(1)
+    finally:
+        sys.setprofile(None)
+    assert intake.size == len(intake.items) * ITEM_COST > 0
     await stop(producer)
 
 
