@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import CancelledError, Future, wait
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, TypeVar
@@ -148,6 +148,10 @@ class SyncRecordFuture(Future[Result]):
             if not self._is_published:
                 self._is_published = True
                 self._set_fields(self._page.states[self._serial])
+        except BaseException:
+            # After Ctrl-C the next holder must try again, unless the fields are already final.
+            self._is_published = bool(wait([self], timeout=0).done)
+            raise
         finally:
             lock.release()
 

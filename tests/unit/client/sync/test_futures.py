@@ -101,6 +101,20 @@ def test_interrupted_use_holds_up_nobody(use):
                 break
 
 
+@pytest.mark.parametrize("end", [write, Page.cancel])
+def test_interrupted_wait_can_be_repeated(end):
+    for number in count():
+        signal = Signal(number)
+        page = Page()
+        future = SyncRecordFuture(page, 1)
+        end(page, 1)
+        with suppress(TimeoutError):
+            signal.call(wait, [future])
+        assert wait([future], timeout=0).done, number
+        if signal.left_count >= 0:
+            break
+
+
 def test_first_use_races_with_the_result():
     def settle_all():
         for number in range(len(made)):
