@@ -2,7 +2,8 @@
 
 On a fast link it never does: waiting costs little, and larger blocks save CPU time.  On a
 slow link, waiting would add half a round trip to the usual record
-(docs/decisions/0109-requests-overlap-on-slow-links.md).
+(docs/decisions/0109-requests-overlap-on-slow-links.md).  A slow link also needs small messages:
+the node answers nothing of a message before its last byte has come.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ UNQUEUED_FACTOR = 2
 ANSWER_COUNT_MIN = 8
 # Event loops count whole milliseconds, and would spin on a shorter timer.
 TIMER_MIN_S = 0.001
+# The throughput is an average over about this time.
+THROUGHPUT_SPAN_S = 1.0
 
 
 class Pacing:
@@ -58,6 +61,22 @@ class Pacing:
         queued_s = self._latest_s - UNQUEUED_FACTOR * self._shortest_s
         interval_s = max(REQUEST_INTERVAL_S, self._shortest_s / ROUND_COUNT, queued_s)
         return max(0.0, self.sent_at + interval_s - now)
+
+
+class Throughput:
+    """The bytes that one stream has delivered lately.  Older bytes count exponentially less."""
+
+    def __init__(self) -> None:
+        self._size = 0.0
+        self._noted_at = -math.inf
+
+    def note(self, size: int, now: float) -> None:
+        self._size = self.recent_size(now) + size
+        self._noted_at = now
+
+    def recent_size(self, now: float) -> float:
+        """Return about as many bytes as the stream delivers in THROUGHPUT_SPAN_S."""
+        return self._size * math.exp((self._noted_at - now) / THROUGHPUT_SPAN_S)
 
 
 async def wait_at_most(event: asyncio.Event, delay_s: float) -> None:

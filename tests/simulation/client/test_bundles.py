@@ -153,6 +153,22 @@ async def test_only_bursts_to_new_nodes_get_large_bundles(cluster, *, wire):
         assert len(await records_in(client)) == 3 * 3 * 600
 
 
+@run_by(simulated, ("a",))
+async def test_slow_line_gets_small_bundles(cluster, *, wire, monkeypatch):
+    async def slow_write(stream, bundle):
+        await asyncio.sleep(sum(map(len, bundle.parts)) / 32_000)
+        return await write(stream, bundle)
+
+    write = ProduceStream.write
+    monkeypatch.setattr(ProduceStream, "write", slow_write)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=64)
+        async with client.producer("t", delivery_timeout_s=10) as producer:
+            for number in range(3000):
+                await producer.produce(bytes(200), key=b"%d" % number)
+        assert wire.largest_bundles[cluster["a"].address] < BUNDLE_SIZE_MAX
+
+
 @pytest.mark.seeds(20, sample=2)
 def test_moves(seed, wire):
     async def story(shards):
