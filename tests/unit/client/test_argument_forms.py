@@ -250,3 +250,15 @@ def test_settings_of_a_test_node_may_be_a_timedelta() -> None:
     running = distlog.testing.node(default_retention_age=HOUR, retention_interval_s=HOUR)
     with running as node, SyncClient(node.address) as log:
         assert log.describe_topic(node.topic).retention_age_ms == 3_600_000
+
+
+async def test_producer_takes_a_partition_from_numpy(tmp_path: Path) -> None:
+    async with distlog.open(tmp_path, durability="os") as log:
+        await log.create_topic("t", partition_count=4)
+        async with log.producer("t") as spread, log.producer("t", partition=np.int32(3)) as bound:
+            first = await (await spread.produce(b"a", partition=np.int64(3)))
+            second = await (await bound.produce(b"b"))
+            with pytest.raises(TypeError, match="partition must be a whole number"):
+                await spread.produce(b"c", partition=3.0)
+    assert (first, second) == (0, 1)
+    assert {distlog.partition_of(first), distlog.partition_of(second)} == {3}
