@@ -1,7 +1,9 @@
 """A burst leaves a window exactly as its single records would, and the intake ends cleanly."""
 
 import asyncio
+import math
 import sys
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 
@@ -14,6 +16,7 @@ from distlog.client.producing.producer import Producer
 from distlog.client.producing.window import ALONE_SIZE_MIN, BatchLimits, Window
 from distlog.errors import ProducerStopped, TopicNotFound
 from distlog.records.delays import DELIVER_AT
+from tests.support.interruptions import Signal
 
 RECORD = {"value": b"", "key": None, "headers": (), "partition": None, "timestamp_ms": None}
 UNUSUAL = [
@@ -112,6 +115,34 @@ async def test_intake_counts_records_that_arrive_during_a_pop():
         sys.setprofile(None)
     assert intake.size == len(intake.items) * ITEM_COST > 0
     await stop(producer)
+
+
+async def test_interrupted_burst_takes_each_record_once():
+    async def state_after(signal):
+        producer = producer_with(BatchLimits(), 2)
+        (window,) = producer.pipeline.windows
+        window.adaptive_limit.batch_size = 45
+        # Python ignores what `Signal` raises while it closes a generator.
+        producer._turns.choices = lambda *_: iter(())
+        for number in range(12):
+            producer.give(**RECORD | {"key": b"%d" % number}, sink=Page())
+        try:
+            signal.call(producer.intake.take_ready)
+        except TimeoutError:
+            producer.intake.take_ready()
+        else:
+            assert signal.left_count >= 0, "the program's exception was swallowed"
+        window.cut()
+        state = state_of(producer)
+        await stop(producer)
+        return state, producer.oldest_serial
+
+    expected = await state_after(Signal(math.inf))
+    for number in count():
+        signal = Signal(number)
+        assert await state_after(signal) == expected, number
+        if signal.left_count >= 0:
+            break
 
 
 async def test_busy_producer_queues_records_that_cannot_be_cancelled():
