@@ -6,6 +6,7 @@ from contextlib import nullcontext
 import pytest
 
 from distlog import Client, SyncClient
+from distlog.client.producing.window import Window
 
 
 @pytest.mark.parametrize("cancels_first", [False, True])
@@ -31,5 +32,23 @@ def test_background_task_writes_its_records(distlog, has_block, cancels_first, m
             task.cancel()
 
     asyncio.run(main())
+    with SyncClient(distlog.address) as log:
+        assert [each.value for each in log.consume(distlog.topic, end="latest")] == [b"a"]
+
+
+@pytest.mark.parametrize("stop", [SystemExit, KeyboardInterrupt])
+def test_signal_handler_in_the_writing_task_loses_nothing(distlog, stop, monkeypatch):
+    def interrupt_once(_window):
+        monkeypatch.undo()
+        raise stop
+
+    async def main():
+        async with Client(distlog.address) as client, client.producer(distlog.topic) as producer:
+            await producer.produce(b"a")
+            monkeypatch.setattr(Window, "cut", interrupt_once)
+            await asyncio.Event().wait()
+
+    with pytest.raises(stop):
+        asyncio.run(main())
     with SyncClient(distlog.address) as log:
         assert [each.value for each in log.consume(distlog.topic, end="latest")] == [b"a"]
