@@ -7,6 +7,7 @@ The caller's thread produces the chunks of an upload, and may use any store for 
 A download fails when it stalls.
 The library does not show the progress of an upload, so a large upload has a time limit instead.
 That limit doubles whenever it expires while the server still answers small requests.
+Uploads of several threads share the link, so after a timeout they take turns until one is fast.
 """
 
 from __future__ import annotations
@@ -45,6 +46,10 @@ PARTS_IN_FLIGHT = 2
 STALL_S = 30.0
 # Any network link sends this many bytes within STALL_S.
 SMALL_SIZE = 256 << 10
+# An upload up to this size, such as a lease, does not congest a link, and never waits for its turn.
+TINY_SIZE = 16 << 10
+# A link that carries this many bytes per second has room for all uploads of a command.
+FAST_RATE = 4 << 20
 # A *slowness* is the time limit for one request of a large upload, as a multiple of STALL_S.
 SLOWNESS_MIN = 2
 # This slowness suffices for 140 kbit/s.  It also limits all other requests.
@@ -85,6 +90,9 @@ class BucketStore:
         self._stall_s = stall_s
         # A request of a large upload may last this multiple of `stall_s`.
         self._slowness = SLOWNESS_MIN
+        # True from the timeout of an upload until a fast one.  Meanwhile an upload needs the lock.
+        self._is_congested = False
+        self._turn_lock = threading.RLock()
         self._sends_checksums = provider.has_checksums
         # After one call has used up its retries, further calls are not repeated until one
         # succeeds.
@@ -150,7 +158,6 @@ class BucketStore:
     ) -> None:
         parts = _parts_of(chunks)
         first = next(parts, b"")
-        slowness = self._slowness if len(first) > SMALL_SIZE else 0
 
         def send(later_parts: Iterator[bytes]) -> None:
             client = self._client(slowness, sends_checksums=sends_checksums)
@@ -160,12 +167,18 @@ class BucketStore:
                 source = (part for some in ([first], later_parts) for part in some)
                 client.put(key, source, chunk_size=PART_SIZE, max_concurrency=PARTS_IN_FLIGHT)
 
-        began_at = time.monotonic()
         try:
-            self._call(send, parts)
+            with self._turn(len(first)):
+                slowness = self._slowness if len(first) > SMALL_SIZE else 0
+                began_at = time.monotonic()
+                self._call(send, parts)
         except RequestFailed as failure:
-            may_be_slow = failure.problem == TIMED_OUT and 0 < slowness < SLOWNESS_MAX
-            if not (may_be_slow and may_repeat and self._answers(key)):
+            if failure.problem != TIMED_OUT or len(first) <= TINY_SIZE or not may_repeat:
+                raise
+            # With a silent server, turns would only make the uploads time out one after the other.
+            is_link_slow = self._answers(key)
+            self._is_congested = is_link_slow
+            if not (is_link_slow and 0 < slowness < SLOWNESS_MAX):
                 raise
             self._slowness = 2 * slowness
             problem = (
@@ -175,8 +188,22 @@ class BucketStore:
             self._retry_policy.retrying(ObjectStoreFailed(self.url, UNAVAILABLE, problem))
             self._upload(key, chunks, sends_checksums, may_repeat)
         else:
-            if len(first) >= PART_SIZE and time.monotonic() - began_at < self._stall_s:
+            duration_s = time.monotonic() - began_at
+            if len(first) >= PART_SIZE and duration_s < self._stall_s:
                 self._slowness = SLOWNESS_MIN
+            if len(first) > FAST_RATE * duration_s:
+                self._is_congested = False
+
+    @contextlib.contextmanager
+    def _turn(self, size: int) -> Iterator[None]:
+        """While the link is congested, wait until no other upload has its turn."""
+        with contextlib.ExitStack() as stack:
+            while self._is_congested and size > TINY_SIZE:
+                if self._turn_lock.acquire(timeout=WAIT_STEP_S):
+                    stack.callback(self._turn_lock.release)
+                    break
+                self._retry_policy.waiting()
+            yield
 
     def _answers(self, key: str) -> bool:
         try:

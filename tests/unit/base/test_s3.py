@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import socket
 import ssl
+import threading
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -219,6 +221,34 @@ def test_slow_upload_gets_more_time():
         store.put("key", [LARGE[: SMALL_SIZE + 1]])
         assert len(puts) == 2
         assert "each part now gets 4 s" in str(notices[0])
+
+
+@pytest.mark.slow
+def test_uploads_take_turns_after_a_timeout():
+    keys = ["one", "two", "three"]
+    stalled = set()
+    running = []
+    overlapped = threading.Event()
+
+    def congested(request):
+        if request.command != "PUT":
+            return
+        if request.key not in stalled:
+            stalled.add(request.key)
+            request.server.ended.wait(30)
+            return
+        running.append(request)
+        if len(running) > 1:
+            overlapped.set()
+        # This also keeps the upload below FAST_RATE.
+        overlapped.wait(0.2)
+        running.remove(request)
+
+    with S3Double(congested) as server, ThreadPoolExecutor(len(keys)) as threads:
+        store = store_with(server.url, RetryPolicy(60), stall_s=2)
+        list(threads.map(lambda key: store.put(key, [LARGE[:SMALL_SIZE]]), keys))
+        assert server.objects.keys() == set(keys)
+        assert not overlapped.is_set()
 
 
 @pytest.mark.parametrize("size", [1, len(LARGE)])
