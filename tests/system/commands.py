@@ -54,6 +54,12 @@ class Command:
         async with asyncio.timeout(timeout_s):
             return await self._process.stdout.readexactly(size)
 
+    async def wait_for_remark(self, text: str) -> None:
+        """Read its stderr up to a text."""
+        assert self._process.stderr is not None
+        async with asyncio.timeout(TIMEOUT_S):
+            await self._process.stderr.readuntil(text.encode())
+
     async def write(self, given: bytes) -> None:
         """Write some input, and leave stdin open."""
         assert self._process.stdin is not None

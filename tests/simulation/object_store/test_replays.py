@@ -237,12 +237,16 @@ def test_other_searches_of_many_partitions_overlap():
     with_history(shape, story)
 
 
-@pytest.mark.parametrize("pace", [Pace(6, 80e6), Pace(1000, 80e6)], ids=["slow", "hanging"])
-def test_failed_reset_names_the_store_and_changes_nothing(pace, deadlines):
+@pytest.mark.parametrize(
+    ("pace", "problem"),
+    [(Pace(6, 80e6), "nothing was reset"), (Pace(1000, 80e6), "has not responded")],
+    ids=["slow", "hanging"],
+)
+def test_failed_reset_names_the_store_and_changes_nothing(pace, problem, deadlines):
     async def story(history):
         history.use_store(pace)
         async with client_of(history.cluster) as client:
-            with pytest.raises(ObjectStoreFailed, match="memory://history"):
+            with pytest.raises(ObjectStoreFailed, match=f"memory://history.*{problem}"):
                 await client.reset_group("g", timestamp_ms=1, topic=TOPIC)
             assert not await client.list_groups()
 

@@ -18,7 +18,7 @@ from tests.support.process_cluster import NODE_IDS, free_ports, random_host, unt
 from tests.support.prometheus import get
 from tests.support.s3_double import S3Double, refusal
 from tests.support.stores import KEYS, new_store_url, s3_url, store_at
-from tests.system.commands import run
+from tests.system.commands import run, running
 from tests.system.conftest import MakeCluster
 from tests.system.manual.runbooks import books, filled
 
@@ -134,13 +134,13 @@ async def test_booted_copy_and_its_original_report_each_other(make_cluster, stor
         assert await read(client) == VALUES
 
 
-async def test_reset_says_that_it_waits_and_names_the_store(make_cluster, monkeypatch):
-    monkeypatch.setattr("tests.system.commands.without_waiting", str)
+async def test_reset_says_that_it_waits_for_the_store(make_cluster):
     hangs = threading.Event()
+    answers = threading.Event()
 
     def hang(request):
         if hangs.is_set() and "/0/" in request.key:
-            request.server.ended.wait()
+            answers.wait(TIMEOUT_S)
 
     with S3Double(hang) as server:
         cluster = make_cluster(["n1"], "--object-store", server.url, *QUICK)
@@ -155,13 +155,12 @@ async def test_reset_says_that_it_waits_and_names_the_store(make_cluster, monkey
             await archived(client, "events")
         await until(is_moved, "the node drops its copies")
         hangs.set()
-        flags = ("--topic", "events", "--to", "2020-01-01T00:00:00Z", "--timeout", "4")
-        failed = await run("group", "reset", "replay", *flags, "--server", node.address)
-    said = " ".join(failed.errors.split())
-    assert failed.status != 0
-    assert "waiting for the search by time" in said
-    assert "object store s3://" in said
-    assert "nothing was reset" in said
+        flags = ("--topic", "events", "--to", "2020-01-01T00:00:00Z", "--server", node.address)
+        async with running("group", "reset", "replay", *flags) as command:
+            await command.wait_for_remark("waiting for the search by time")
+            answers.set()
+            done = await command.finish()
+    assert done.status == 0
 
 
 def test_runbook_saves_lost_history(make_cluster, store_url, tmp_path):
