@@ -368,7 +368,8 @@ class TopicReads:
     async def waiting_since_ms(self, name: TopicPartition, offset: int) -> int | None:
         """As `WaitingRecords.since_ms`."""
         partition = self._attachment.partition(name)
-        return await self._waiting.since_ms(partition, offset, self._end(partition, False))
+        aborted = self._attachment.state.transactions.partitions.aborted(partition.partition_id)
+        return await self._waiting.since_ms(partition, offset, self._end(partition, False), aborted)
 
     async def aborted(self, partition: Partition, first: int, end: int) -> Aborted:
         """Return the aborted ranges between two offsets below the stable offset.

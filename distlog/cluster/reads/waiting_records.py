@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from distlog.records.kafka.reading import has_records
 from distlog.records.partitions import TopicPartition
 from distlog.state.topics import Partition
+from distlog.state.transactions.aborted import AbortedRanges
 from distlog.storage.log import StoredBatch
 
 # The bytes of each read of one call.  The next call continues the search through a longer gap.
@@ -38,7 +39,9 @@ class WaitingRecords:
         # By partition id and first offset, the oldest first.
         self._searches: dict[tuple[int, int], _Search] = {}
 
-    async def since_ms(self, partition: Partition, offset: int, stable_offset: int) -> int | None:
+    async def since_ms(
+        self, partition: Partition, offset: int, stable_offset: int, aborted: AbortedRanges | None
+    ) -> int | None:
         """Return when the first record from `offset` on was appended; None if none is found.
 
         Raises the errors of a read.
@@ -48,8 +51,8 @@ class WaitingRecords:
             if search.appended_ms is not None or search.next_offset >= stable_offset:
                 break
             if partition.is_remote(search.next_offset):
-                # Records in the object store are not worth a download: they have waited for long.
-                return 0
+                _search_archive(search, partition, aborted)
+                continue
             for batch in await self._read(partition.name, search.next_offset, size_max):
                 with batch.guard():
                     if has_records(batch, search.next_offset):
@@ -62,3 +65,13 @@ class WaitingRecords:
         if len(self._searches) > SEARCH_COUNT_MAX:
             del self._searches[next(iter(self._searches))]
         return self._searches.setdefault((partition_id, offset), _Search(offset))
+
+
+def _search_archive(search: _Search, partition: Partition, aborted: AbortedRanges | None) -> None:
+    """Take a step without a download.  An archived record is as old as its segment's last batch."""
+    assert partition.archive is not None
+    gap_end = aborted.run_end(search.next_offset) if aborted else search.next_offset
+    if gap_end == search.next_offset:
+        number = partition.archive.number_at(gap_end)
+        search.appended_ms = partition.archive.segments[number].last_ms
+    search.next_offset = gap_end

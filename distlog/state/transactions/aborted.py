@@ -89,6 +89,15 @@ class AbortedRanges:
             start = min(start, first)
         return start
 
+    def run_end(self, start: int) -> int:
+        """Return the highest offset up to which the ranges cover all offsets from `start` on."""
+        end = start
+        for _, first, range_end in sorted(map(ROW.unpack, self.ranges), key=lambda row: row[1]):
+            if first > end:
+                break
+            end = max(end, range_end)
+        return end
+
 
 class Aborted:
     """All aborted ranges that concern the offsets [first, end) of a partition.

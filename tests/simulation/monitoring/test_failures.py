@@ -24,6 +24,7 @@ from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.configs import MIRROR_SYNCED
 from tests.compat.kafka_parity.scenarios import producing
 from tests.simulation.monitoring.watched import watching
+from tests.simulation.object_store.replays import MemoryStore
 from tests.simulation.shards.kafka_producer import Producer
 from tests.support.authorities import Pki
 from tests.support.kafka_batches import kafka_batch
@@ -401,6 +402,27 @@ async def test_healthy_idle_day_with_an_aborted_transaction(watched):
     await watched.minutes(7)
     assert watched.log.reads.extent(TopicPartition("t", 0)).start_offset == 6
     await expect_silence(watched)
+
+
+def test_archived_records_wait_only_since_their_append():
+    async def story(watched):
+        configs = {"remote.storage.enable": "true", "local.retention.bytes": 0}
+        await watched.client.create_topic("t", segment_size_max=4096, configs=configs)
+        await commit(watched, await write(watched))
+        await abort(watched, 5)
+        await watched.minutes(19)
+        await expect_silence(watched)
+        watched.fails_now()
+        end = await write(watched)
+        for _ in range(5):
+            await write(watched, size=3000)
+        # No scrape sees the records while the node has them.
+        await asyncio.sleep(30)
+        assert watched.log.attached.state_machine.partition_by_name(("t", 0)).is_remote(end)
+        await watched.minutes(20)
+        expect(watched, {"GroupStalled g": 19})
+
+    watching(story, stores={"n1": MemoryStore()})
 
 
 @run_by(watching)
