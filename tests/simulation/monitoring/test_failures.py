@@ -410,13 +410,14 @@ def test_archived_records_wait_only_since_their_append():
         await watched.client.create_topic("t", segment_size_max=4096, configs=configs)
         await commit(watched, await write(watched))
         await abort(watched, 5)
+        # No scrape sees the records while the node has them.
+        await asyncio.sleep(30)
         await watched.minutes(19)
         await expect_silence(watched)
         watched.fails_now()
         end = await write(watched)
         for _ in range(5):
             await write(watched, size=3000)
-        # No scrape sees the records while the node has them.
         await asyncio.sleep(30)
         assert watched.log.attached.state_machine.partition_by_name(("t", 0)).is_remote(end)
         await watched.minutes(20)
