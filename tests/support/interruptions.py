@@ -1,5 +1,6 @@
 """Raises an exception where a signal handler of the program could raise it."""
 
+import gc
 import sys
 from contextlib import contextmanager
 from pathlib import Path
@@ -41,11 +42,16 @@ class Signal:
         self.left_count = number
 
     def call(self, function, *arguments):
+        # A collection runs finalizers, whose exceptions Python ignores.
+        was_collecting = gc.isenabled()
+        gc.disable()
         sys.setprofile(self._check)
         try:
             return function(*arguments)
         finally:
             sys.setprofile(None)
+            if was_collecting:
+                gc.enable()
 
     def _check(self, frame, event, argument):
         if event == "c_return" and argument.__name__ == "__enter__":

@@ -101,8 +101,8 @@ async def test_burst_ends_with_the_record_that_fills_the_window(record_count_max
 
 
 async def test_intake_counts_records_that_arrive_during_a_pop():
-    def switch_threads(_frame, event, _argument):
-        if event == "c_return":
+    def switch_threads(frame, event, _argument):
+        if event == "c_return" and frame.f_code.co_name == "pop":
             producer.give(**RECORD, sink=Page())
 
     producer = producer_with(BatchLimits(), 1)
