@@ -41,6 +41,15 @@ async def test_client_survives_and_producer_stops() -> None:
             values.add((await anext(follower)).value)
 
 
+async def test_new_producer_writes_what_it_holds() -> None:
+    async with FakeCluster(node_count=1) as cluster, Client(cluster.addresses) as client:
+        producer = await client.open_producer()
+        offset = producer.produce_nowait(b"a")
+        cancel_tasks_of("distlog/client")
+        assert await offset == 0
+        assert cluster.log == [b"a"]
+
+
 async def test_write_is_retried_if_its_rpc_is_cancelled() -> None:
     async with (
         FakeCluster(node_count=1) as cluster,
