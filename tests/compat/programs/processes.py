@@ -117,6 +117,9 @@ def ending(name, *outcomes):
 # Some releases of Python 3.12 start no thread in an exit hook.
 exit_hook_writes = ending("hook_opens_its_own_client", "2 records", "no thread")
 exit_hook_before_client = ending("hook_is_older_than_its_client", "2 records")
+exit_hook_after_flush = ending("older_hook_follows_the_last_flush", "1 stored")
+exit_hook_after_commit = ending("older_hook_follows_the_last_commit", "lag 1")
+exit_hook_gets_flush_error = ending("older_hook_closes_a_failing_client", "TopicNotFound")
 exit_hook_closes = ending("hook_closes_a_failing_client", "TopicNotFound")
 exit_hook_after_error = ending("hook_closes_a_failing_client_after_an_exception", "TopicNotFound")
 exit_after_collection = ending("collector_finds_a_client_before_the_exit", "1 records")

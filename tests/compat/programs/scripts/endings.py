@@ -53,6 +53,41 @@ def hook_is_older_than_its_client():
     log.produce(TOPIC, b"first")
 
 
+def older_hook_follows_the_last_flush():
+    import distlog
+
+    stored = []
+    atexit.register(lambda: print(f"{len(stored)} stored"))
+    log = distlog.SyncClient()
+    log.producer(TOPIC, linger_s=600).produce(b"last").add_done_callback(stored.append)
+    return log
+
+
+def older_hook_follows_the_last_commit():
+    import distlog
+
+    def hook():
+        print(f"lag {log.describe_group(TOPIC).partitions[0].lag}")
+
+    atexit.register(hook)
+    log = distlog.SyncClient()
+    log.produce(TOPIC, b"processed")
+    log.produce(TOPIC, b"in work")
+    records = log.consume(TOPIC, group=TOPIC, commit_interval_s=600)
+    next(records)
+    next(records)
+    return records
+
+
+def older_hook_closes_a_failing_client():
+    import distlog
+
+    atexit.register(lambda: close_and_tell(log))
+    log = distlog.SyncClient()
+    log.producer(TOPIC, linger_s=600).produce(b"last")
+    log.delete_topic(TOPIC)
+
+
 def hook_closes_a_failing_client():
     log = holding_client("missing")
     last_hooks.append(lambda: close_and_tell(log))
