@@ -1,4 +1,4 @@
-"""Values that the client of 0.9.0 has pickled still load, although some classes have moved."""
+"""This client and that of 0.9.0 load each other's pickles, as in a rolling upgrade of workers."""
 
 import os
 import pickle
@@ -11,6 +11,16 @@ import distlog
 from distlog import errors
 from tests.compat import pickled_values
 from tests.support.released import RELEASES, variables
+
+LOAD_KNOWN_CLASSES = """
+import pickle, sys
+import distlog, distlog.errors
+
+print(distlog.__version__)
+for name, pickled in pickle.load(sys.stdin.buffer).items():
+    if hasattr(distlog, name) or hasattr(distlog.errors, name):
+        print(type(pickle.loads(pickled)).__name__)
+"""
 
 
 def test_pickles_of_a_release_load(tmp_path):
@@ -33,3 +43,16 @@ def test_pickles_of_a_release_load(tmp_path):
         job.accept()
     confirmation, _ = described["Confirmation"]
     confirmation.wait()
+
+
+def test_release_loads_our_pickles(tmp_path):
+    pickled = subprocess.check_output([sys.executable, pickled_values.__file__, tmp_path])
+    _, described = pickle.loads(pickled)
+    each_pickled = {name: pickle.dumps(value) for name, (value, _) in described.items()}
+    loaded = subprocess.check_output(
+        [sys.executable, "-c", LOAD_KNOWN_CLASSES],
+        input=pickle.dumps(each_pickled),
+        cwd=tmp_path,
+        env=os.environ | variables(RELEASES["0.9.0"].source),
+    )
+    assert {b"0.9.0", b"Job", b"Confirmation", b"Record", b"NoLeader"} <= set(loaded.split())

@@ -12,7 +12,7 @@ from distlog.celery.bridge.revocations import Revocations
 from distlog.celery.bridge.task_queues import TAKE_TIMEOUT_S, TaskQueue
 from distlog.celery.protocol import Action, Delivery, Settle
 from distlog.client import Job
-from distlog.client.queues.job import ACCEPTED
+from distlog.client.consuming.job import ACCEPTED
 from distlog.client.queues.session import QueueSession
 from distlog.errors import DistlogError, OutcomeUnknown
 

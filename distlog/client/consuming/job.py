@@ -1,12 +1,520 @@
-"""The classes that pickles of versions up to 0.9.0 expect in this module.  No code imports it."""
+"""A job of a queue, its outcomes, and the settings of a worker.
 
-from distlog.client.queues.job import (
-    Confirmation,
-    Job,
-    NoSession,
-    Outcome,
-    QueueOptions,
-    SeenState,
+This file must not move to `queues/`: pickles name it, and other versions must be able to load them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import inspect
+import math
+import threading
+from collections.abc import Callable, Generator, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from datetime import timedelta
+from random import Random
+from typing import Any, NamedTuple, Protocol, TypedDict
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.arguments import (
+    Duration,
+    check_items,
+    check_type,
+    config_value,
+    duration_s,
+    topic_name,
+    whole_number,
 )
+from distlog.client.consuming.reasons import reason_text
+from distlog.client.delays import DELAY_MAX_S
+from distlog.client.process.loop_thread import SIGNAL_INTERVAL_S
+from distlog.client.results.inputs import InputLoop
+from distlog.client.values import DEFAULT_TOPIC, NULL, Headers, offset_in
+from distlog.errors import DistlogError, InvalidRequest
 
-__all__ = ["Confirmation", "Job", "NoSession", "Outcome", "QueueOptions", "SeenState"]
+ACCEPT = log_pb2.JOB_ACTION_ACCEPT
+RETRY = log_pb2.JOB_ACTION_RETRY
+REJECT = log_pb2.JOB_ACTION_REJECT
+RETURN = log_pb2.JOB_ACTION_RETURN
+CONCURRENCY_MAX = 2000
+PREFETCH_MAX = 2000
+
+
+class QueueOptions(TypedDict, total=False):
+    """The further arguments of `Client.queue`.  Each duration is in seconds, or a timedelta.
+
+    Attributes:
+        dead_letters: The topic for jobs that have failed for good, which is created if it is
+            missing; by default TOPIC.dead.  None discards these jobs.
+        ordered: True makes the queue run the jobs of each key one at a time, in their order.  False
+            does not change an ordered queue: only `configure_queue` can turn the ordering off.
+        attempts: How often a job is delivered; by default 10 times.
+        retry_delay_s: The pause after the first failure, which doubles after each further failure;
+            by default 1 s.
+        retry_delay_max_s: The longest such pause; by default 600 s.
+        retry_jitter: Each pause grows by a random fraction of its length, up to this fraction; by
+            default 0.25.
+        time_limit_s: A job without an outcome is retried after this time; by default 1800 s.
+            `math.inf` means no limit.  In an ordered queue, the retry waits up to `lock_s` for a
+            handler of `run` that goes on.
+        lock_s: The jobs of a silent worker go to the other workers after this time; by default
+            30 s.  A living worker renews its locks.
+        prefetch: The number of jobs to fetch ahead.  By default that is as many as the worker
+            finishes in a tenth of a second, at most 250.  They go back if they wait for a second.
+        linger_s: While prefetched jobs wait, outcomes collect for this long and share a request; by
+            default 0, at most 0.1 s.
+        until_empty: Whether to end when all jobs of the queue are finished, including delayed jobs.
+        outage_timeout_s: As for `Client.consume`.
+        configs: Further settings of the queue, by the names of Kafka's share groups.
+    """
+
+    dead_letters: str | None
+    ordered: bool
+    attempts: int
+    retry_delay_s: Duration
+    retry_delay_max_s: Duration
+    retry_jitter: float
+    time_limit_s: Duration
+    lock_s: Duration
+    prefetch: int | None
+    linger_s: Duration
+    until_empty: bool
+    outage_timeout_s: Duration
+    configs: Mapping[str, str | float | timedelta]
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerSettings:
+    """The checked arguments of `Client.queue`."""
+
+    topics: Sequence[str]
+    group: str
+    # The client's timeout for a call.
+    timeout_s: float
+    # No worker outlives an embedded node, so a restarted embedded node need not wait for workers.
+    is_embedded: bool
+    outage_timeout_s: float
+    dead_letters: str | None
+    ordered: bool = False
+    attempts: int = 10
+    retry_delay_s: float = 1.0
+    retry_delay_max_s: float = 600.0
+    retry_jitter: float = 0.25
+    time_limit_s: float = 1800.0
+    lock_s: float = 30.0
+    prefetch: int | None = None
+    linger_s: float = 0.0
+    until_empty: bool = False
+    configs: Mapping[str, str | float | timedelta] = field(default_factory=dict)
+    random: Random = field(default_factory=Random)
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.group, str):
+            raise TypeError(f"group must be a str, not {self.group!r}")
+        check_type("dead_letters", self.dead_letters, str | None, "a str or None")
+        check_type("ordered", self.ordered, bool, "True or False")
+        check_items("configs", self.configs)
+        for name, value in self.configs.items():
+            config_value(name, value)
+        if self.dead_letters is not None and not topic_name(self.dead_letters):
+            raise InvalidRequest("dead_letters", "name a topic, or pass None to discard them")
+        _check_range("attempts", whole_number("attempts", self.attempts), 1, 1000)
+        _check_range("prefetch", whole_number("prefetch", self.prefetch or 0), 0, PREFETCH_MAX)
+        _check_range("linger_s", self.linger_s, 0, 0.1)
+        _check_range("lock_s", self.lock_s, 1, 43_200)
+        for name in ("retry_delay_s", "retry_delay_max_s"):
+            _check_range(name, getattr(self, name), 0, DELAY_MAX_S)
+        if not isinstance(self.retry_jitter, int | float):
+            raise TypeError(f"retry_jitter must be a number, not {self.retry_jitter!r}")
+        _check_range("retry_jitter", self.retry_jitter, 0, 1)
+        if not self.time_limit_s:
+            raise InvalidRequest("time_limit_s", "must be more than 0; math.inf is no limit")
+
+    @classmethod
+    def of(
+        cls, topic: object, group: str, options: Mapping[str, Any], **of_client: Any
+    ) -> WorkerSettings:
+        """Check the arguments of `Client.queue`.  Raises TypeError and InvalidRequest.
+
+        Args:
+            of_client: The client's timeouts, and `is_embedded`.
+        """
+        for name in options.keys() - QueueOptions.__optional_keys__:
+            known = ", ".join(QueueOptions.__annotations__)
+            raise TypeError(f"queue() has no argument {name!r}: it has {known}")
+        names = topic if isinstance(topic, list | tuple) else [topic]
+        topics = [topic_name(each) or DEFAULT_TOPIC for each in names]
+        if not topics:
+            raise InvalidRequest("topic", "name at least one")
+        defaults = of_client | {"dead_letters": f"{topics[0]}.dead"}
+        durations = {
+            name: duration_s(name, options[name]) for name in options if name.endswith("_s")
+        }
+        return cls(topics, group, **{**defaults, **options, **durations})
+
+    def queue_configs(self) -> dict[str, str]:
+        """Return the settings of the queue in the cluster."""
+        configs = {
+            "share.auto.offset.reset": "earliest",
+            "share.isolation.level": "read_committed",
+            "share.record.lock.duration.ms": str(round(self.lock_s * 1000)),
+            "share.delivery.count.limit": str(self.attempts),
+            "share.renew.acknowledge.enable": "true",
+            "errors.deadletterqueue.topic.name": self.dead_letters or "",
+            "errors.deadletterqueue.copy.record.enable": "true",
+            "distlog.delays.enable": "true",
+            "distlog.resume.enable": "false" if self.is_embedded else "true",
+        } | {name: str(config_value(name, value)) for name, value in self.configs.items()}
+        if self.ordered:
+            # Older nodes refuse this name, whatever its value.
+            configs["distlog.order.enable"] = "true"
+        return configs
+
+    def delay_s(self, attempt: int) -> float:
+        """Return the pause after a failed attempt.
+
+        A random jitter lengthens the pause, so that jobs that failed together do not return
+        together.
+        """
+        doubled_s = self.retry_delay_s * 2.0 ** min(attempt - 1, 60)
+        # Leave room for the jitter below `retry_delay_max_s`.
+        longest_s = max(self.retry_delay_max_s / (1 + self.retry_jitter), self.retry_delay_s)
+        factor = 1 + self.retry_jitter * self.random.random()
+        return min(min(doubled_s, longest_s) * factor, DELAY_MAX_S)
+
+
+def _check_range(name: str, value: float, low: float, high: float) -> None:
+    if not low <= value <= high:
+        raise InvalidRequest(name, f"must be from {low} to {high}, not {value}")
+
+
+def check_concurrency(concurrency: int) -> None:
+    _check_range("concurrency", whole_number("concurrency", concurrency), 1, CONCURRENCY_MAX)
+
+
+def take_timeout_s(count_max: int, timeout_s: Duration | None) -> float:
+    """Check the arguments of a worker's `take`, and return its timeout in seconds."""
+    _check_range("count_max", whole_number("count_max", count_max), 1, CONCURRENCY_MAX)
+    if timeout_s is None:
+        return math.inf
+    # The usual error for a negative duration would suggest 0.
+    with contextlib.suppress(InvalidRequest):
+        if seconds := duration_s("timeout_s", timeout_s):
+            return seconds
+    raise InvalidRequest("timeout_s", "must be more than 0: the worker has to ask the leader")
+
+
+class Settler(Protocol):
+    """The part of a worker's session that its jobs use, from any thread."""
+
+    settings: WorkerSettings
+
+    def settle(self, job: Job, outcome: Outcome) -> Confirmation: ...
+
+
+class NoSession:
+    """Stands for the session in a copy of a job, such as a pickled one."""
+
+    @property
+    def settings(self) -> WorkerSettings:
+        raise _only_a_copy()
+
+    def settle(self, job: Job, outcome: Outcome) -> Confirmation:
+        raise _only_a_copy()
+
+
+def _only_a_copy() -> InvalidRequest:
+    return InvalidRequest("job", "this is a copy: give the outcome to the job of the worker")
+
+
+class Outcome(NamedTuple):
+    action: log_pb2.JobAction
+    delay_ms: int = 0
+    reason: str = ""
+    # In an ordered queue: if another worker has the job by now, accept when its lock ends.
+    outlasts_lock: bool = False
+    # With `outlasts_lock`: also wait if this worker itself has the job again.
+    is_lock_over: bool = False
+    # For a retry: the attempt that has failed, so that a repeated outcome counts only once.
+    delivery_count: int = 0
+
+
+ACCEPTED = Outcome(ACCEPT)
+# The accept after a handler of `run` has returned.
+SUCCEEDED = Outcome(ACCEPT, outlasts_lock=True)
+RETURNED = Outcome(RETURN)
+
+
+class HeldRetry(NamedTuple):
+    """A retry that waits for the end of its job's work, so that the job keeps its key."""
+
+    confirmation: Confirmation
+    # The end of that wait, on the session's clock.
+    until_s: float
+
+
+class SeenState(NamedTuple):
+    """The state of a job at the session's last tick."""
+
+    is_taken: bool
+    # When a tick first saw this state, on the session's clock.
+    since_s: float
+
+
+class Job:
+    """A record that this worker has locked.  Give it one outcome: `accept`, `retry` or `reject`.
+
+    These methods do not wait, and work in any thread.
+    To know that the cluster has stored the outcome, await their result, or call its `wait`.
+
+    Attributes:
+        topic (str): The name of the topic.
+        partition (int): The number of the partition.
+        offset (int): The offset of the record.
+        value (bytes): The value; `NULL` for a tombstone.
+        key (bytes | None): The key; None if the record has none.
+        headers (Headers): Pairs of name and value, in order.
+        timestamp_ms (int): The record's time, in milliseconds since the Unix epoch.
+        attempt (int): The number of this delivery, from 1.
+    """
+
+    __slots__ = (
+        "_session",
+        "attempt",
+        "confirmation",
+        "headers",
+        "held_retry",
+        "id",
+        "interrupt",
+        "is_in_handler",
+        "is_sent_back",
+        "is_taken",
+        "is_trial",
+        "key",
+        "loops",
+        "offset",
+        "orphans",
+        "partition",
+        "seen",
+        "serial",
+        "shard",
+        "timestamp_ms",
+        "topic",
+        "value",
+        "was_lost",
+    )
+
+    def __init__(
+        self,
+        session: Settler,
+        topic: str,
+        partition: int,
+        partition_id: int,
+        message: log_pb2.Job,
+        shard: int = 0,
+    ) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.offset = offset_in(partition)(message.offset)
+        self.value: bytes = NULL if message.is_null else message.value
+        self.key = message.key if message.HasField("key") else None
+        self.headers: Headers = (
+            tuple((each.name, NULL if each.is_null else each.value) for each in message.headers)
+            if message.headers
+            else ()
+        )
+        self.timestamp_ms = message.timestamp_ms
+        self.attempt = message.delivery_count
+        # The remaining attributes are for the session.
+        self._session = session
+        self.id = partition_id, message.offset
+        self.shard = shard
+        # Whether a worker was lost while it had this job.  The session then announces the job.
+        self.was_lost = message.was_lost
+        # Whether the job must not run beside such a job of another shard.
+        self.is_trial = self.was_lost and message.is_trial
+        # Whether the program has received the job.
+        self.is_taken = False
+        # The serial of that moment; see `PendingJobs`.
+        self.serial = 0
+        # The slot that runs the job's handler, and its whole `run`; empty without a handler.
+        self.loops: Sequence[InputLoop] = ()
+        # Whether a handler of `run` has the job, and the calls in threads that it has left behind.
+        self.is_in_handler = False
+        self.orphans: Sequence[Future[Any]] = ()
+        # Whether the session has sent the job back, at its time limit or because it waited too
+        # long.  A held retry counts as sent.
+        self.is_sent_back = False
+        self.held_retry: HeldRetry | None = None
+        # None before the job's first tick.
+        self.seen: SeenState | None = None
+        # The confirmation of the program's outcome; None while there is no outcome.
+        self.confirmation: Confirmation | None = None
+        # Called in the session's thread at the time limit.
+        self.interrupt: Callable[[], object] | None = None
+
+    def __getstate__(self) -> tuple[None, dict[str, object]]:
+        """Return the slots of a copy, which has the record but not its lock."""
+        slots = {name: getattr(self, name) for name in Job.__slots__}
+        unlocked = {
+            "_session": NoSession(),
+            "confirmation": None,
+            "held_retry": None,
+            "interrupt": None,
+            "loops": (),
+            "orphans": (),
+        }
+        return None, slots | unlocked
+
+    def __repr__(self) -> str:
+        return (
+            f"Job(topic={self.topic!r}, partition={self.partition}, offset={self.offset}, "
+            f"attempt={self.attempt})"
+        )
+
+    @property
+    def is_null(self) -> bool:
+        """Whether this is a tombstone: its value is null, not empty."""
+        return self.value is NULL
+
+    def accept(self) -> Confirmation:
+        """Finish the job.
+
+        Returns:
+            A confirmation, which tells when the cluster has stored the outcome.
+
+        Raises:
+            InvalidRequest: The job has a different outcome already, or its worker is closed.
+            DistlogError: The error that stopped the worker.
+        """
+        return self._session.settle(self, ACCEPTED)
+
+    def retry(self, delay_s: Duration | None = None, reason: object = "") -> Confirmation:
+        """Deliver the job again, or make it a dead letter if this was its last attempt.
+
+        Args:
+            delay_s: Seconds or a timedelta, at most 30 days.  By default the delay grows with each
+                attempt.
+            reason: A text or an exception, for the dead letter.
+
+        Returns:
+            A confirmation, which tells when the cluster has stored the outcome.
+
+        Raises:
+            InvalidRequest: The job has a different outcome already, or its worker is closed.
+            DistlogError: The error that stopped the worker.
+        """
+        return self._session.settle(self, retry_of(self._session.settings, self, delay_s, reason))
+
+    def reject(self, reason: object = "") -> Confirmation:
+        """Make the job a dead letter now.
+
+        Args:
+            reason: A text or an exception, for the dead letter.
+
+        Returns:
+            A confirmation, which tells when the cluster has stored the outcome.
+
+        Raises:
+            InvalidRequest: The job has a different outcome already, or its worker is closed.
+            DistlogError: The error that stopped the worker.
+        """
+        return self._session.settle(self, Outcome(REJECT, 0, reason_text(reason)))
+
+    def give_back(self) -> Confirmation:
+        """Return the job to the queue at once, without counting this attempt.
+
+        Returns:
+            A confirmation, which tells when the leader has taken the job back.
+
+        Raises:
+            InvalidRequest: The job has a different outcome already, or its worker is closed.
+            DistlogError: The error that stopped the worker.
+        """
+        return self._session.settle(self, RETURNED)
+
+
+def retry_of(
+    settings: WorkerSettings, job: Job, delay_s: Duration | None, reason: object
+) -> Outcome:
+    delay_s = settings.delay_s(job.attempt) if delay_s is None else duration_s("delay_s", delay_s)
+    _check_range("delay_s", delay_s, 0, DELAY_MAX_S)
+    return Outcome(RETRY, round(delay_s * 1000), reason_text(reason))
+
+
+class Confirmation:
+    """Tells whether the cluster has stored the outcome of a job.
+
+    To wait for that, `await` the confirmation, or call `wait`.  A program may also ignore it.
+
+    Both ways raise JobLockLost if the outcome did not count, and OutcomeUnknown if the worker ended
+    without an answer.
+
+    Attributes:
+        is_done (bool): Whether the wait is over.
+        error (DistlogError | None): The error that waiting raises; None if there is none so far.
+    """
+
+    __slots__ = ("_future", "error", "is_done", "outcome")
+    # Guards the creation of `_future`.  Only waiting threads take this lock.
+    _creating = threading.Lock()
+
+    def __init__(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+        self.is_done = False
+        self.error: DistlogError | None = None
+        # Created for the first waiter, because most outcomes have no waiter.
+        self._future: Future[None] | None = None
+
+    def end(self, error: DistlogError | None = None) -> None:
+        """Record the leader's answer, and wake the waiters.  The session calls this."""
+        self.error = error
+        self.is_done = True
+        if self._future is not None and not self._future.done():
+            self._future.set_result(None)
+
+    def wait(self) -> None:
+        """Block until the outcome is stored.  In a coroutine, use `await` instead.
+
+        Raises:
+            JobLockLost: The outcome did not count.
+            OutcomeUnknown: The worker ended without an answer.
+        """
+        future = self._watch()
+        while not self.is_done:
+            concurrent.futures.wait([future], SIGNAL_INTERVAL_S)
+        if self.error is not None:
+            raise self.error
+
+    def __await__(self) -> Generator[Any, None, None]:
+        future = self._watch()
+        if not self.is_done:
+            yield from asyncio.wrap_future(future).__await__()
+        if self.error is not None:
+            raise self.error
+
+    def _watch(self) -> Future[None]:
+        with self._creating:
+            if self._future is None:
+                future = Future[None]()
+                # A running future cannot be cancelled by one of its waiters.
+                future.set_running_or_notify_cancel()
+                self._future = future
+            return self._future
+
+
+def check_result(result: object) -> None:
+    """Raise TypeError if a handler has returned a coroutine or a generator, without doing its work.
+
+    Accepting such a job would lose it.
+    """
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the handler returned a coroutine: await it, or use `Client` for `async`")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(
+            "the handler is a generator, so calling it does nothing: remove its `yield`"
+        )

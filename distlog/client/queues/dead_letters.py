@@ -7,7 +7,7 @@ from functools import partial
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
-from distlog.client.queues.job import WorkerSettings
+from distlog.client.consuming.job import WorkerSettings
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import placement_of

@@ -18,7 +18,7 @@ from types import BuiltinMethodType, FrameType, FunctionType
 from typing import Any, NamedTuple
 
 from distlog.base.garbage import paused_gc
-from distlog.client.queues.job import Job
+from distlog.client.consuming.job import Job
 
 # Set in the context of a handler.  The tasks and calls that the handler starts inherit it.
 CURRENT_JOB: contextvars.ContextVar[Job] = contextvars.ContextVar("distlog_job")

@@ -44,10 +44,10 @@ from types import FrameType, TracebackType
 from typing import Any, NamedTuple, Self
 
 from distlog.base.garbage import paused_gc
+from distlog.client.consuming.job import ACCEPT, Job
 from distlog.client.process.loop_thread import call_soon
 from distlog.client.process.monkey_patches import green_threads
 from distlog.client.process.stored_errors import copy_of
-from distlog.client.queues.job import ACCEPT, Job
 from distlog.client.queues.job_threads import (
     CURRENT_JOB,
     ThreadCall,

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
+from distlog.client.consuming.job import Confirmation
 from distlog.client.process.loop_thread import LoopThread
-from distlog.client.queues.job import Confirmation
 from tests.support.interruptions import passing_through
 
 KINDS = [TimeoutError, OSError, RuntimeError]

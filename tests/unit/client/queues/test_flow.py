@@ -1,6 +1,7 @@
 """A worker asks its shards for as many jobs as its program can use."""
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client.consuming.job import Job, NoSession, WorkerSettings
 from distlog.client.queues.clock import SessionClock
 from distlog.client.queues.flow import (
     HELD_COUNT_MAX,
@@ -8,7 +9,6 @@ from distlog.client.queues.flow import (
     PREFETCH_SIZE_MAX,
     JobFlow,
 )
-from distlog.client.queues.job import Job, NoSession, WorkerSettings
 from distlog.client.queues.streams import TURN_S, QueueStream
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from distlog.client.queues.reasons import REASON_LENGTH_MAX, headline, reason_text
+from distlog.client.consuming.reasons import REASON_LENGTH_MAX, headline, reason_text
 
 
 def caused(error, cause):

@@ -18,8 +18,8 @@ import pytest
 import distlog as package
 from distlog import Client, SyncClient
 from distlog.api.log.v1 import log_pb2
+from distlog.client.consuming.job import Job, WorkerSettings
 from distlog.client.queues import job_threads, slots
-from distlog.client.queues.job import Job, WorkerSettings
 from distlog.client.queues.session import QueueSession
 from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.errors import WorkerStuck
