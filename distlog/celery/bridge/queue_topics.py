@@ -11,16 +11,18 @@ from collections.abc import AsyncIterator
 
 from distlog.celery.bridge.topics import (
     adopt_topic,
+    configure_command,
     is_missing,
     matches_retention,
     raise_size_limit,
     record_size_max,
     try_correction,
 )
+from distlog.celery.once import warn_once
 from distlog.celery.protocol import BrokerSettings
-from distlog.client import Client
+from distlog.client import Client, TopicRange
 from distlog.client.admin import shards_of_topic
-from distlog.errors import ShardUnavailable, TopicNotFound
+from distlog.errors import InvalidRequest, ShardUnavailable, TopicNotFound, causes
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -139,7 +141,7 @@ class QueueTopics:
             if not (has_configs and matches_retention(found)):
                 was_set_up = has_configs and TRIMS_FINISHED in found.configs
                 if not was_set_up:
-                    await adopt_topic(self._client, topic, self._configs_of(topic))
+                    await self._set_up(found)
                 elif topic != self.dead_letters:
                     # Operators may change its other settings, and the retention of the letters.
                     await adopt_topic(self._client, topic, {})
@@ -147,6 +149,22 @@ class QueueTopics:
                 await raise_size_limit(self._client, found)
                 self._sized.add(topic)
         self.unsafe.discard(topic)
+
+    async def _set_up(self, topic: TopicRange) -> None:
+        """Give Celery's settings to a topic that another program has created, such as a mirror.
+
+        Raises InvalidRequest if this program may not, unless the topic keeps all its tasks.
+        """
+        configs = self._configs_of(topic.name)
+        try:
+            await adopt_topic(self._client, topic.name, configs)
+        except InvalidRequest as error:
+            is_forbidden = error.cause == causes.CORRECTION_NOT_AUTHORIZED
+            keeps_all = matches_retention(topic) and topic.configs.get(TRIMS_FINISHED) != "true"
+            if not (is_forbidden and keeps_all) or topic.name == self.dead_letters:
+                raise
+            command = configure_command(topic.name, configs)
+            warn_once("finished tasks stay on disk until an administrator runs `%s`", command)
 
 
 def topic_part(queue: str) -> str:

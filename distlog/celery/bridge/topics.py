@@ -124,10 +124,15 @@ async def adopt_topic(
     try:
         await client.configure_topic(topic, configs=wanted)
     except NotAuthorized:
-        flags = " ".join(f"--set {name}={value}" for name, value in wanted.items())
         problem = (
             f"{topic} lacks Celery's settings, and could lose records: have an administrator run "
-            f"`distlog topic configure {topic} {flags}`"
+            f"`{configure_command(topic, wanted)}`"
         )
         raise InvalidRequest("topic", problem, cause=causes.CORRECTION_NOT_AUTHORIZED) from None
     logger.warning("replaced settings that could lose records topic=%s new=%s", topic, wanted)
+
+
+def configure_command(topic: str, configs: dict[str, str]) -> str:
+    """Return the command with which an administrator gives these settings to a topic."""
+    flags = " ".join(f"--set {name}={value}" for name, value in configs.items())
+    return f"distlog topic configure {topic} {flags}"

@@ -349,12 +349,21 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path, caplog):
     ):
         for name in ("shop", "admin"):
             (tmp_path / name).write_text(issuer.token(name))
-        administer("distlog topic create celery.queue.jobs")
+        # Any consumer group of this topic could have the waiting tasks trimmed.
+        administer("distlog topic create celery.queue.jobs --trim-finished")
         with pytest.raises(PreconditionFailed, match="lacks Celery's settings") as refused:
             send(connection, 1)
         administer(str(refused.value).split("`")[1])
         send(connection, 2)
         assert payloads(JOBS(connection)) == [2]
+
+        # After a failover, a standby's topics lack Celery's settings, but keep all records.
+        administer("distlog topic create celery.queue.copied")
+        copied = Queue("copied")
+        connection.Producer().publish("kept", routing_key="copied", declare=[copied])
+        assert payloads(copied(connection)) == ["kept"]
+        advice = "stay on disk until an administrator runs `distlog topic configure celery.queue.co"
+        wait(lambda: advice in caplog.text, "the advice for finished tasks")
 
         command = "distlog topic configure celery.queue.jobs --record-size-max 7MiB"
         wait(lambda: command in caplog.text, "the advice for large messages")
