@@ -68,8 +68,8 @@ LIMITS = {
     ),
     "kafka_producer_windows": (
         "windows of Kafka's producers in use",
-        "At 100%, new producers cannot write. Reuse Kafka producers, and send fewer HTTP requests "
-        "with an idempotency key.",
+        "At 95%, new transactional producers cannot write, and at 100% no new producer can. Reuse "
+        "Kafka producers, and send fewer HTTP requests with an idempotency key.",
     ),
     "transactional_ids": (
         "transactional ids in use",
