@@ -95,6 +95,9 @@ class MirroredQueues:
         """
         present = self._admin.configs(name) or {}
         wanted = {**configs, FOLLOWS_MIRROR: "true"}
+        if FOLLOWS_MIRROR not in present:
+            # After a failback, the queue may still have the pause from before its workers left.
+            wanted[PAUSED] = ""
         changes = {key: text for key, text in wanted.items() if present.get(key, "") != text}
         if changes.get(DEAD_LETTER_TOPIC):
             changes[KEEPS_PARTITIONS] = "true"

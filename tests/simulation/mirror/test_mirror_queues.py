@@ -121,6 +121,23 @@ async def test_prepared_queue_is_adopted(sites):
 
 
 @run_by(simulated)
+async def test_adopted_queue_loses_its_pause(sites):
+    fill(sites)
+    sites.source.put_queue("q", {"t": [2]})
+    await sites.client.configure_queue("q")
+    await sites.client.pause_queue("q")
+    await sites.run(ROUNDS_S)
+    assert not (await sites.client.describe_queue("q")).is_paused
+
+    # An operator may pause the copy, to decide when its work begins after a failover.
+    await sites.client.pause_queue("q")
+    sites.source.put_queue("q", {"t": [3]})
+    await sites.run(ROUNDS_S)
+    assert await starts_of(sites) == [3]
+    assert (await sites.client.describe_queue("q")).is_paused
+
+
+@run_by(simulated)
 async def test_queue_is_not_moved_in_an_ordinary_topic(sites):
     fill(sites)
     sites.source.put_queue("q", {"t": [2]})
