@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from distlog.api.log.v1.log_pb2 import QueueSummary
 from distlog.base.display import count_text, names_text, time_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, PartitionRange, TopicRange
@@ -295,7 +296,8 @@ async def fail_over(
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
     if queues := await _queues_in(client, mirrors):
-        report.say(f"queues that keep their place: {names_text(queues)}")
+        names = [queue.name for queue in queues]
+        report.say(f"queues that keep their place: {names_text(names)}")
     # Only the lost source knows whether it had other queues, so every failover says this.
     report.say(QUEUES_BEGIN_ANEW)
     # Programs may register schemas as soon as they can write.
@@ -308,14 +310,14 @@ async def fail_over(
     return failures
 
 
-async def _queues_in(client: Client, topics: Collection[TopicRange]) -> list[str]:
+async def _queues_in(client: Client, topics: Collection[TopicRange]) -> list[QueueSummary]:
     """Return the queues that read these topics; none if the cluster does not tell."""
     names = {topic.name for topic in topics}
     try:
-        queues = await client.list_queues()
+        queues = await target.list_queues(client)
     except DistlogError:
         return []
-    return [each.name for each in queues if names.intersection(each.topics)]
+    return [queue for queue in queues if names.intersection(queue.topics)]
 
 
 async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport, flag: str) -> None:
@@ -364,6 +366,11 @@ async def _promote_topics(
             report.say(f"topic {name}: writable; its partitions end at {' '.join(map(str, ends))}")
 
     await for_each(topics, promote_and_report)
+    # The standby has placed the topics by itself, so a queue's may be on different shards.
+    for queue in await _queues_in(client, topics):
+        if queue.dead_letter_risk:
+            remedy = f"run `{queue.dead_letter_remedy}`"
+            report.warn(f"in queue {queue.name!r}, {queue.dead_letter_risk}: {remedy}")
     report.say(f"promoted {count_text(len(topics) - len(failures), 'topic')}")
     return failures
 

@@ -194,6 +194,16 @@ async def mirror_queue(
     return response
 
 
+async def list_queues(client: Client) -> Sequence[log_pb2.QueueSummary]:
+    """Return the queues.  Those with a shard that is down have no topics."""
+    request = log_pb2.ListQueuesRequest(partial=True)
+    attempt = feature_attempt("ListQueues", request, stub="queues", feature="Queues")
+    response: log_pb2.ListQueuesResponse = await retries.at_leader(
+        routing_of(client), attempt, Deadline(TIMEOUT_S)
+    )
+    return list(response.queues)
+
+
 # --- Schemas ---
 
 

@@ -59,6 +59,9 @@ def find_gap(state: State, configs: Mapping[str, str], shards: Iterable[int]) ->
     topic = state.topic_by_name(configs.get(DEAD_LETTER_TOPIC, ""))
     if topic is None or may_grow(topic):
         return None
+    # A mirror must keep its source's partitions, so nobody can close its gap before the promotion.
+    if topic.settings.mirror_source is not None:
+        return None
     lacking = tuple(sorted(set(shards) - set(topic.shards)))
     return Gap(topic, lacking, KEEPS_PARTITIONS not in configs) if lacking else None
 

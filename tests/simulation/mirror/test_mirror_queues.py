@@ -10,7 +10,7 @@ from distlog.mirror import target
 from distlog.mirror.preview import preview
 from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC, ORDERED, START
-from tests.simulation.mirror.fake_source import DISTLOG_ID, Sites, simulated
+from tests.simulation.mirror.fake_source import DISTLOG_ID, FakeLog, Sites, simulated
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
@@ -107,6 +107,27 @@ def test_queue_stays_after_its_first_worker(shard_count):
             assert (await client.describe_queue("q")).configs["share.delivery.count.limit"] == "5"
 
     sharded(story, shard_count)
+
+
+@pytest.mark.parametrize("first_count", [1, 2])
+def test_dead_letter_topic_on_one_shard_stops_no_copy(first_count):
+    async def story(shards):
+        async with client_of(shards[0]) as client:
+            sites = Sites(shards[0], client)
+            fill(sites, partition_count=first_count)
+            sites.source.create("t.dead", configs={TAKES_DEAD_LETTERS: "true"})
+            sites.source.put_queue("q", {"t": [3]}, {DEAD_LETTER_TOPIC: "t.dead"})
+            await sites.run(ROUNDS_S, shards="all")
+            sites.source.by_name["t"].logs.extend([FakeLog(), FakeLog()])
+            sites.source.by_name["t"].logs[-1].append(b"in a new partition")
+            await sites.run(ROUNDS_S, shards="all")
+            await sites.assert_equal("t")
+            assert await starts_of(sites) == [3, 0, 0, 0][: first_count + 2]
+            assert not sites.count("has no partition")
+            await sites.fail_over()
+            assert sites.count("run `distlog topic configure t.dead --partitions 2") == 1
+
+    sharded(story)
 
 
 @run_by(simulated)
