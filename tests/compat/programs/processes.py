@@ -97,7 +97,10 @@ def tests_fake_their_files(node, directory):
 
 
 def ending(name, *outcomes):
-    """Return a program of scripts/endings.py.  Its outcome is its output, or else its records."""
+    """Return a program of scripts/endings.py.
+
+    Its outcome is its group's lag, or else its output, or else its records.
+    """
 
     @expect(*outcomes)
     def run(node, directory):
@@ -109,6 +112,10 @@ def ending(name, *outcomes):
         if (directory / name).exists():
             with distlog.open(directory / name) as log:
                 return f"{len(list(log.consume(end='latest')))} records"
+        with SyncClient(node.address) as log:
+            lags = {group.name: group.lag for group in log.list_groups()}
+        if name in lags:
+            return f"lag {lags[name]}"
         return output.strip() or f"{count_in(node, name)} records"
 
     return run
@@ -119,6 +126,7 @@ exit_hook_writes = ending("hook_opens_its_own_client", "2 records", "no thread")
 exit_hook_before_client = ending("hook_is_older_than_its_client", "2 records")
 exit_hook_after_flush = ending("older_hook_follows_the_last_flush", "1 stored")
 exit_hook_after_commit = ending("older_hook_follows_the_last_commit", "lag 1")
+exit_hook_after_async_commit = ending("older_hook_follows_the_last_async_commit", "lag 1")
 exit_hook_gets_flush_error = ending("older_hook_closes_a_failing_client", "TopicNotFound")
 exit_hook_closes = ending("hook_closes_a_failing_client", "TopicNotFound")
 exit_hook_after_error = ending("hook_closes_a_failing_client_after_an_exception", "TopicNotFound")

@@ -1,6 +1,7 @@
 """Programs that end while a producer holds a record.  The argument names one, and its topic."""
 
 import atexit
+import os
 import sys
 
 TOPIC = sys.argv[1]
@@ -22,6 +23,11 @@ def close_and_tell(log):
         log.close()
     except Exception as error:
         print(type(error).__name__)
+
+
+def cut_off_at_exit():
+    """Register a hook after which nothing reaches the node, as if it stopped a tunnel."""
+    atexit.register(os._exit, 0)
 
 
 def forget_in_a_cycle(make):
@@ -66,10 +72,7 @@ def older_hook_follows_the_last_flush():
 def older_hook_follows_the_last_commit():
     import distlog
 
-    def hook():
-        print(f"lag {log.describe_group(TOPIC).partitions[0].lag}")
-
-    atexit.register(hook)
+    cut_off_at_exit()
     log = distlog.SyncClient()
     log.produce(TOPIC, b"processed")
     log.produce(TOPIC, b"in work")
@@ -77,6 +80,24 @@ def older_hook_follows_the_last_commit():
     next(records)
     next(records)
     return records
+
+
+def older_hook_follows_the_last_async_commit():
+    import asyncio
+
+    import distlog
+
+    async def read():
+        client = distlog.Client()
+        await client.produce(TOPIC, b"processed")
+        await client.produce(TOPIC, b"in work")
+        records = client.consume(TOPIC, group=TOPIC, commit_interval_s=600)
+        await anext(records)
+        await anext(records)
+        return client, records
+
+    cut_off_at_exit()
+    return asyncio.run(read())
 
 
 def older_hook_closes_a_failing_client():
