@@ -36,6 +36,7 @@ from distlog.server.kafka.steps.brokers import (
     cluster_id_of,
     hang_up,
     is_dead_end,
+    with_stand_in,
 )
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
@@ -92,6 +93,11 @@ async def metadata(
         if not (may_be_aiokafka and body.topics):
             return hang_up(context, request, NO_WAY_OUT)
         is_incomplete = True
+    elif request.caller.acts_like_aiokafka:
+        # aiokafka drops a batch whose partition has had no leader for its request timeout, and
+        # skips its sequence numbers.  Its transactions then commit without this batch and all
+        # later ones.  If a leader refuses the batch instead, aiokafka repeats it.
+        brokers = with_stand_in(context, brokers)
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(partial(_partitions, request, brokers))
