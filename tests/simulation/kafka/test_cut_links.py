@@ -142,33 +142,6 @@ async def test_aiokafka_keeps_its_connections_without_a_majority(cluster):
     assert all(each.is_closed for each in closed)
 
 
-@pytest.mark.parametrize("has_led", [False, True])
-@run_by(simulated)
-async def test_aiokafka_gets_a_leader_without_a_majority(cluster, *, has_led):
-    """Otherwise it drops a batch after its timeout, and commits the transaction all the same."""
-    await wait_for_leader(cluster)
-    await asyncio.sleep(1)
-    last = cluster.leader() if has_led else followers(cluster)[0]
-    port = await port_of(last)
-    asking = request(METADATA.key, AIOKAFKA_METADATA_VERSION, {"topics": [{"name": "default"}]})
-
-    async def leader_host(connection):
-        answer = await connection.call(asking)
-        found = read_response(METADATA.key, AIOKAFKA_METADATA_VERSION, answer)
-        hosts = {broker.node_id: broker.host for broker in found.brokers}
-        assert len(hosts) == 3
-        return hosts.get(found.topics[0].partitions[0].leader_id)
-
-    aiokafka = await port.connect()
-    assert await aiokafka.call(request(API_VERSIONS.key, 0, {}))
-    for machine in set(cluster.used()) - {last}:
-        machine.kill()
-    for outage_s in NOTICED_S, FORGOTTEN_S:
-        await asyncio.sleep(outage_s)
-        assert await leader_host(aiokafka) == last.name
-        assert await leader_host(await port.connect()) is None
-
-
 @run_by(simulated)
 async def test_only_members_of_kafka_python_stay_without_a_majority(cluster):
     await wait_for_leader(cluster)

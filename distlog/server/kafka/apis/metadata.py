@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from functools import cache, partial
 
@@ -28,15 +29,16 @@ from distlog.server.kafka.steps.authorized_operations import (
     topic_operations,
 )
 from distlog.server.kafka.steps.brokers import (
+    NO_BROKER_ID,
     NO_STATE,
     NO_WAY_OUT,
     Broker,
+    Brokers,
     ShardBrokers,
     all_brokers,
     cluster_id_of,
     hang_up,
     is_dead_end,
-    with_stand_in,
 )
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
@@ -46,6 +48,11 @@ from distlog.server.kafka.wire.schema import ZERO_UUID, Array
 # In every version, the number of a partition follows its error code.
 PARTITION_INDEX_POSITION = 2
 TOPIC_ID_VERSION = 12
+# No broker has this id, but aiokafka takes it for a leader that it cannot reach.
+UNREACHABLE_BROKER_ID = -2
+# The default client ids of aiokafka's consumers and admin clients, and of the admin client of
+# kafka-python 2.0, which sends the same requests.  Their producers have other ids.
+NO_PRODUCER_CLIENT_ID = re.compile(rb"(aiokafka|kafka-python)-[0-9]+\.[0-9]+\.")
 
 
 async def metadata(
@@ -93,11 +100,6 @@ async def metadata(
         if not (may_be_aiokafka and body.topics):
             return hang_up(context, request, NO_WAY_OUT)
         is_incomplete = True
-    elif request.caller.acts_like_aiokafka:
-        # aiokafka drops a batch whose partition has had no leader for its request timeout, and
-        # skips its sequence numbers.  Its transactions then commit without this batch and all
-        # later ones.  If a leader refuses the batch instead, aiokafka repeats it.
-        brokers = with_stand_in(context, brokers)
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(partial(_partitions, request, brokers))
@@ -188,7 +190,7 @@ def _partitions(
         first = MetadataResponsePartition(
             error_code=brokers.partition_code,
             partition_index=0,
-            leader_id=brokers.leader_id,
+            leader_id=_leader_id(request, brokers),
             leader_epoch=leader_epoch(brokers.term, offset),
             replica_nodes=replicas.ids,
             isr_nodes=replicas.in_sync_ids,
@@ -199,6 +201,19 @@ def _partitions(
         tails[shard, offset] = row[PARTITION_INDEX_POSITION + INT32.size :]
     rows = [heads[each] + INT32.pack(number) + tails[each] for number, each in enumerate(kinds)]
     return encode_array(rows, request.is_flexible)
+
+
+def _leader_id(request: Request, brokers: Brokers) -> int:
+    """Return the leader of a shard's partitions, or the id that tells this client there is none.
+
+    aiokafka's producer drops a batch that is older than its request timeout when it sees the leader
+    NO_BROKER_ID, and skips the batch's sequence numbers.  Its transactions then commit without this
+    batch and all later ones.  For a leader that it cannot reach, it keeps the batch.
+    """
+    if brokers.leader_id != NO_BROKER_ID or not request.caller.acts_like_aiokafka:
+        return brokers.leader_id
+    may_produce = not NO_PRODUCER_CLIENT_ID.match(request.client_id)
+    return UNREACHABLE_BROKER_ID if may_produce else NO_BROKER_ID
 
 
 APIS = (Api(METADATA, 0, 13, Operation.FIND_TOPICS, metadata),)

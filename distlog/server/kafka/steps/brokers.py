@@ -241,24 +241,11 @@ def is_dead_end(context: KafkaContext, shards: ShardBrokers) -> bool:
     librdkafka forgets every broker that a response leaves out.  A node that has started while it
     was cut off does not know the addresses of the others.
     """
+    if not context.log.is_cut_off:
+        return False
     own = shards[context.log.shards.number]
-    return _has_lost_all_leaders(context, shards) and len(own.reachable) < len(own.ids)
-
-
-def with_stand_in(context: KafkaContext, shards: ShardBrokers) -> ShardBrokers:
-    """Name this node as the leader of all shards, if it is cut off from their real leaders.
-
-    The node refuses the client's requests as any former leader does, so the client asks again.
-    """
-    if not (shards and _has_lost_all_leaders(context, shards)):
-        return shards
-    own_id = own_ids(context).get(context.node_id, NO_BROKER_ID)
-    return ShardBrokers({shard: replace(shards[shard], leader_id=own_id) for shard in shards})
-
-
-def _has_lost_all_leaders(context: KafkaContext, shards: ShardBrokers) -> bool:
     knows_leader = any(each.leader_id != NO_BROKER_ID for each in shards.values())
-    return context.log.is_cut_off and not knows_leader
+    return not knows_leader and len(own.reachable) < len(own.ids)
 
 
 def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:
