@@ -52,7 +52,14 @@ class Failure(NamedTuple):
     receipts: Receipts
 
 
-State = Phase | int | range | Failure
+class Given(NamedTuple):
+    """The outcome with which the program has ended a future itself."""
+
+    result: Any
+    error: BaseException | None
+
+
+State = Phase | int | range | Failure | Given
 
 
 class Listener(Callback, Protocol):

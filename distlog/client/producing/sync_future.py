@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from concurrent.futures import CancelledError, Future, wait
+from concurrent.futures import CancelledError, Future, InvalidStateError, wait
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, TypeVar
 from weakref import ref
 
 from distlog.client.process.callback_thread import call_aside, call_back
-from distlog.client.producing.pages import CANCELLED, RUNNING, Failure, Page, State, offset_of
+from distlog.client.producing.pages import (
+    CANCELLED,
+    RUNNING,
+    Failure,
+    Given,
+    Page,
+    State,
+    offset_of,
+)
 from distlog.client.results.callers import current_caller
 
 Result = TypeVar("Result")
@@ -54,25 +62,43 @@ class SyncRecordFuture(Future[Result]):
         state: Any = self._page.states.get(self._serial)
         if type(state) is not int:
             state = self._await_state(timeout)
-        if type(state) is Failure:
+        result: Result
+        if type(state) is int:
+            result = offset_of(state)  # type: ignore[assignment]
+        elif _error_of(state) is None:
+            result = state.result if type(state) is Given else state
+        else:
             try:
                 raise state.error
             finally:
                 # Otherwise the future and the traceback of its error form a cycle.
                 del self, state
-        result: Result = offset_of(state) if type(state) is int else state  # type: ignore[assignment]
         return result
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        state = self._await_state(timeout)
-        return state.error if type(state) is Failure else None
+        return _error_of(self._await_state(timeout))
+
+    def set_result(self, result: Result) -> None:
+        self._end_with(Given(result, None))
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        self._end_with(Given(None, exception))
+
+    def _end_with(self, state: Given) -> None:
+        """End only the future.  The record goes on, and its outcome stays in the old page."""
+        if self.done():
+            raise InvalidStateError("the future has already ended")
+        old_page = self._page
+        own_page = Page()
+        own_page.states[self._serial] = state
+        self._page = own_page
+        old_page.wake(self._serial)
 
     def _await_state(self, timeout_s: float | None) -> State:
         """Return the final state.  A failure then counts as received by the caller."""
-        page = self._page
-        if not page.is_done(self._serial):
+        if not self.done():
             self._wait(timeout_s)
-        state = page.states.get(self._serial, RUNNING)
+        state = self._page.states.get(self._serial, RUNNING)
         if state is RUNNING:
             raise TimeoutError
         if state is CANCELLED:
@@ -82,13 +108,16 @@ class SyncRecordFuture(Future[Result]):
         return state
 
     def _wait(self, timeout_s: float | None) -> None:
+        page = self._page
         ended = threading.Lock()
         ended.acquire()
-        if self._page.add_waker(self._serial, ended.release):
+        if page.add_waker(self._serial, ended.release):
             try:
-                ended.acquire(timeout=-1 if timeout_s is None else max(0, timeout_s))
+                # Another thread may have ended the future just before the waker was added.
+                if page is self._page:
+                    ended.acquire(timeout=-1 if timeout_s is None else max(0, timeout_s))
             finally:
-                self._page.remove_waker(self._serial, ended.release)
+                page.remove_waker(self._serial, ended.release)
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
         page = self._page
@@ -159,10 +188,14 @@ class SyncRecordFuture(Future[Result]):
         if state is CANCELLED:
             super().cancel()
             super().set_running_or_notify_cancel()
-        elif type(state) is Failure:
-            super().set_exception(state.error)
+        elif (error := _error_of(state)) is not None:
+            super().set_exception(error)
         else:
             super().set_result(self.result())
+
+
+def _error_of(state: State) -> BaseException | None:
+    return state.error if isinstance(state, (Failure, Given)) else None
 
 
 class _StandardField:

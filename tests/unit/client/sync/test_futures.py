@@ -6,7 +6,14 @@ import gc
 import sys
 import threading
 import tracemalloc
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, as_completed, wait
+from concurrent.futures import (
+    CancelledError,
+    Future,
+    InvalidStateError,
+    ThreadPoolExecutor,
+    as_completed,
+    wait,
+)
 from contextlib import suppress
 from functools import partial
 from itertools import count, islice
@@ -65,6 +72,28 @@ def test_only_an_unclaimed_record_can_be_cancelled():
     for way in waiting.result, waiting.exception:
         with pytest.raises(CancelledError):
             way()
+
+
+@pytest.mark.parametrize("outcome", [5, None, KeyError("the program gives up")], ids=repr)
+def test_program_can_end_a_future(outcome):
+    page = Page()
+    future = SyncRecordFuture(page, 1)
+    is_error = isinstance(outcome, Exception)
+    end = future.set_exception if is_error else future.set_result
+    called = []
+    future.add_done_callback(called.append)
+    with ThreadPoolExecutor() as pool:
+        waits = [pool.submit(future.exception, 60), pool.submit(wait, [future], 60)]
+        end(outcome)
+    assert waits[0].result() is (outcome if is_error else None)
+    assert waits[1].result().done == {future}
+    assert called == [future]
+    write(page, 1)
+    assert page.is_done(1)
+    assert called == [future]
+    assert (future.exception() or future.result()) is outcome
+    with pytest.raises(InvalidStateError):
+        end(outcome)
 
 
 def test_expired_wait_leaves_nothing_behind():
