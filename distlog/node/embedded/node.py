@@ -9,6 +9,7 @@ import asyncio
 import logging
 import os
 import secrets
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -120,6 +121,13 @@ class EmbeddedNode:
 
         If the node has failed, raise its error.
         """
+        try:
+            await self._stop()
+        except DistlogError as error:
+            if not _is_deleted_at_exit(error):
+                raise
+
+    async def _stop(self) -> None:
         self._node.replicated_log.refuse_new()
         await self._services.stop(STOP_TIMEOUT_S)
         failure = self._node.failed.exception() if self._node.failed.done() else None
@@ -137,12 +145,22 @@ class EmbeddedNode:
 
 
 def _log_failure(failed: asyncio.Future[None]) -> None:
-    if not failed.cancelled() and (failure := failed.exception()) is not None:
+    failure = None if failed.cancelled() else failed.exception()
+    if failure is not None and not _is_deleted_at_exit(failure):
         logger.critical(
             "the embedded node has failed, but no acknowledged record is lost: fix the cause and "
             "open the log again problem=%s",
             failure,
         )
+
+
+def _is_deleted_at_exit(error: BaseException) -> bool:
+    """Tell whether an error says that the log's files are gone, after the program's end.
+
+    A log stays open for exit hooks, and one of them may delete its temporary directory.
+    """
+    has_ended = not threading.main_thread().is_alive()
+    return has_ended and isinstance(error.__cause__, FileNotFoundError)
 
 
 def prepare(settings: NodeSettings) -> NodeSettings:

@@ -69,6 +69,23 @@ def older_hook_follows_the_last_flush():
     return log
 
 
+def older_hook_deletes_an_embedded_log():
+    import shutil
+    import tempfile
+
+    import distlog
+
+    # Any message becomes the outcome.
+    sys.stderr = sys.stdout
+    directory = tempfile.mkdtemp(dir=".")
+    atexit.register(shutil.rmtree, directory)
+    log = distlog.open(directory)
+    log.create_topic(TOPIC)
+    log.producer(TOPIC).produce(b"last")
+    print("no message")
+    return log
+
+
 def older_hook_follows_the_last_commit():
     import distlog
 
