@@ -27,6 +27,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.client.tls import tls_credentials
+from distlog.node.config.variables import is_hidden
 from distlog.records.block import split_frames
 from tests.support.prepared import PreparedNode
 from tests.support.prepared import start as start_prepared
@@ -59,11 +60,11 @@ CHANNEL_OPTIONS = (
 
 
 def environment() -> dict[str, str]:
-    """Return this process's environment without the variables that configure distlog or gRPC."""
+    """Return this process's environment without the variables that a node reads or reports."""
     kept = {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith(("DISTLOG_", "GRPC_", "OTEL_"))
+        if not (name.startswith(("DISTLOG_", "GRPC_", "OTEL_")) or is_hidden(name))
     }
     # Concurrent nodes would compete for the default ports.  Tests read logs as text.
     ours = {
