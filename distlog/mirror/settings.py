@@ -22,7 +22,9 @@ from distlog.state.configs import (
     TIMESTAMP_BEFORE,
     TIMESTAMP_DIFFERENCE,
     TIMESTAMP_TYPE,
+    TRIMS_FINISHED,
 )
+from distlog.state.metadata.dead_letter_gaps import is_celerys
 from distlog.state.settings import TopicDefaults
 
 TOMBSTONE_RETENTION = "delete.retention.ms"
@@ -67,13 +69,16 @@ class MirrorSettings(NamedTuple):
     notes: list[str]
 
 
-def copied_configs(reported: Mapping[str, str]) -> dict[str, str]:
+def copied_configs(topic: str, reported: Mapping[str, str]) -> dict[str, str]:
     """Return the values of COPIED_CONFIGS among all settings that the source reports."""
     found = {name: reported[name] for name in COPIED_CONFIGS if name in reported}
     # Before Kafka 3.6, one setting limits the times in both directions.
     if TIMESTAMP_DIFFERENCE in reported:
         for name in (TIMESTAMP_AFTER, TIMESTAMP_BEFORE):
             found.setdefault(name, reported[TIMESTAMP_DIFFERENCE])
+    # The source lets this topic grow because of a setting that is not copied.
+    if is_celerys(topic, reported.get(TRIMS_FINISHED)):
+        found.setdefault(GROWS_FOR_DEAD_LETTERS, "true")
     return found
 
 

@@ -117,7 +117,7 @@ class KafkaSource:
                     self._source_id(topic_id),
                     starts=_offsets_of(starts[name]),
                     ends=_offsets_of(ends[name]),
-                    configs=copied_configs(reported),
+                    configs=copied_configs(name, reported),
                     other_configs=sorted(each.name for each in entries if _is_left_out(each)),
                 )
             except kafka.KafkaException as error:

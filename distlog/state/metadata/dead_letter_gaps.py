@@ -94,7 +94,10 @@ def may_grow(topic: Topic) -> bool:
     configs = topic.settings.configs
     if choice := configs.get(GROWS_FOR_DEAD_LETTERS):
         return choice == "true"
-    # Celery's transport is known by the name and the setting that it has used since 0.5.0.
     # A replication factor shows that a Kafka tool has created the topic.
-    is_celerys = ".dead." in topic.name and configs.get(TRIMS_FINISHED) == "false"
-    return is_celerys and not configs.replication_factor
+    return is_celerys(topic.name, configs.get(TRIMS_FINISHED)) and not configs.replication_factor
+
+
+def is_celerys(name: str, trims_finished: str | None) -> bool:
+    """Tell whether a topic has the name and the setting of Celery's dead letters since 0.5.0."""
+    return ".dead." in name and trims_finished == "false"

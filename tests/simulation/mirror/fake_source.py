@@ -124,7 +124,7 @@ class FakeSource:
             if options.selects_topic(name):
                 starts = [log.start for log in logs]
                 ends = [log.end for log in logs]
-                copied = copied_configs(configs)
+                copied = copied_configs(name, configs)
                 others = sorted(configs.keys() - copied.keys())
                 found[name] = SourceTopic(name, self._source_id(name), starts, ends, copied, others)
         return SourceTopics(self.cluster_id, found, {}, sorted(self.by_name.keys() - found.keys()))

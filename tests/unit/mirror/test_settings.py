@@ -45,7 +45,7 @@ def test_any_values_can_be_stored(configs):
 
 
 def test_one_limit_of_old_kafka_holds_in_both_directions():
-    found = copied_configs({"message.timestamp.difference.max.ms": "5", "segment.ms": "1"})
+    found = copied_configs("t", {"message.timestamp.difference.max.ms": "5", "segment.ms": "1"})
     assert found == {"message.timestamp.after.max.ms": "5", "message.timestamp.before.max.ms": "5"}
 
 
