@@ -140,6 +140,8 @@ class Mirror:
         parts = [f"some {subject}" for subject in sorted(self._failing)]
         if names := self.topics.uncreated():
             parts.append(f"the topics {names_text(names)}")
+        if names := self.queues.stopped:
+            parts.append(f"the progress of the queues {names_text(names)}")
         if names := sorted(self.groups.rewound):
             parts.append(f"the reset of the groups {names_text(names)}")
         # The setting holds only ASCII.

@@ -64,6 +64,14 @@ class QueueCopier:
         self._copies: dict[str, QueueCopy] = {}
         # The queues that the last round has copied, as the source has them.
         self.copied: dict[str, SourceQueue] = {}
+        # The queues that any round has copied, and that the source may still have.
+        self._ever_copied: set[str] = set()
+
+    @property
+    def stopped(self) -> list[str]:
+        """The queues that this run has copied, but that the target now refuses."""
+        refused = (name for name, copy in self._copies.items() if copy.is_refused)
+        return sorted(self._ever_copied.intersection(refused))
 
     async def copy(self) -> list[str]:
         """Copy all queues once, after a survey of the topics.  Return the failures.
@@ -88,6 +96,9 @@ class QueueCopier:
         copied = {name: found.queues[name] for name in copies if not copies[name].is_refused}
         if names := sorted(copied.keys() - self.copied.keys()):
             self._report.say(f"queues that follow the source: {names_text(names)}")
+        self._ever_copied.update(copied)
+        if not found.failures:
+            self._ever_copied.intersection_update(found.queues)
         self._copies = copies
         self.copied = copied
         return found.failures

@@ -7,8 +7,9 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import GroupNotFound, InvalidRequest, NotAuthorized, Unreachable, UpgradeNeeded
 from distlog.mirror import target
+from distlog.mirror.groups import RECHECK_INTERVAL_S
 from distlog.mirror.preview import preview
-from distlog.state.configs import TAKES_DEAD_LETTERS
+from distlog.state.configs import MIRROR_BEHIND, TAKES_DEAD_LETTERS, TRIMS_FINISHED
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC, ORDERED, START
 from tests.simulation.mirror.fake_source import DISTLOG_ID, FakeLog, Sites, simulated
 from tests.support.running import run_by
@@ -107,6 +108,46 @@ def test_queue_stays_after_its_first_worker(shard_count):
             assert (await client.describe_queue("q")).configs["share.delivery.count.limit"] == "5"
 
     sharded(story, shard_count)
+
+
+@run_by(simulated)
+async def test_nodes_hear_that_a_worker_has_ended_a_copy(sites):
+    async def note():
+        await asyncio.sleep(2 * ROUNDS_S)
+        return (await sites.client.describe_topic("t")).configs.get(MIRROR_BEHIND, "")
+
+    fill(sites)
+    sites.source.put_queue("q", {"t": [2]})
+    running = asyncio.create_task(sites.mirror().run())
+    assert await note() == ""
+    await offsets_taken(sites)
+    sites.source.put_queue("q", {"t": [3]})
+    assert (await note()).endswith("the progress of the queues 'q'")
+    await sites.client.delete_queue("q")
+    await asyncio.sleep(RECHECK_INTERVAL_S)
+    assert await note() == ""
+    assert await starts_of(sites) == [3]
+    running.cancel()
+
+
+def test_dead_letter_topic_of_celery_grows_after_a_failover():
+    async def story(shards):
+        async with client_of(shards[0]) as client:
+            sites = Sites(shards[0], client)
+            fill(sites, partition_count=2)
+            celerys = {TAKES_DEAD_LETTERS: "true", TRIMS_FINISHED: "false"}
+            sites.source.create("celery.dead.q", configs=celerys)
+            sites.source.put_queue("q", {"t": [4, 4]}, {DEAD_LETTER_TOPIC: "celery.dead.q"})
+            await sites.run(ROUNDS_S, shards="all")
+            await sites.fail_over()
+            assert not sites.count("has no partition")
+            async with client.queue("t", group="q", until_empty=True) as jobs:
+                async for job in jobs:
+                    await job.reject("bad")
+            queue = await client.describe_queue("q")
+            assert [each.dead_count for each in queue.partitions] == [1, 1]
+
+    sharded(story)
 
 
 @pytest.mark.parametrize("first_count", [1, 2])
