@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from distlog.client import NewRecord
+from distlog.client.producing.sender import Sender
 from distlog.errors import (
     AnswerInvalid,
     InvalidRequest,
@@ -38,6 +39,18 @@ async def test_full_producer_blocks_caller() -> None:
         assert await (await waiting) == 9
         await producer.close()
         assert cluster.log == [*values, b"last"]
+
+
+async def test_block_wakes_only_the_next_waiting_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    waits = []
+    wait = Sender.wait_for_change
+    monkeypatch.setattr(Sender, "wait_for_change", lambda sender: waits.append(1) or wait(sender))
+    values = numbered(200)
+    async with FakeCluster() as cluster, client_of(cluster) as client:
+        async with await client.open_producer(memory_size=1) as producer:
+            await asyncio.gather(*(producer.produce_batch([value]) for value in values))
+        assert cluster.log == values
+    assert len(waits) <= len(values)
 
 
 async def test_stopping_releases_blocked_callers() -> None:
