@@ -137,6 +137,21 @@ async def test_down_shard_holds_up_only_its_partitions(shards, *, down):
 
 
 @three_shards
+async def test_batches_without_keys_pass_those_of_a_down_shard(shards):
+    async with any_client(shards) as client:
+        partitions = await spread(client)
+        producer = await client.producer("t", memory_size=1000)
+        shards[1].kill_all()
+        named = [producer.produce_batch([bytes(1000)], partition=partitions[1]) for _ in range(3)]
+        waiting = asyncio.gather(*named, return_exceptions=True)
+        await asyncio.sleep(0)
+        async with asyncio.timeout(15):
+            await asyncio.gather(*(producer.produce_batch([key]) for key in KEYS))
+        assert not waiting.done()
+        await producer.abort()
+
+
+@three_shards
 async def test_failure_names_the_shard_and_the_gap(shards):
     async with any_client(shards, timeout_s=2) as client:
         partitions = await spread(client)
