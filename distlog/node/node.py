@@ -21,6 +21,7 @@ from functools import partial
 from distlog.base.addresses import address_text
 from distlog.base.reserve import Reserve, ReservedDisk, ReservePair, Reserves, SpareDescriptors
 from distlog.base.runtime import Worker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.forwarding import Forwarder
 from distlog.cluster.maintenance.archiver import PROBE, ArchiveInterfaces
 from distlog.cluster.maintenance.compaction import CompactionInterfaces, LocalCleaner
@@ -181,7 +182,11 @@ class Node:
         return links
 
     def _shard_view(self) -> ShardView:
-        return self._known_peers.shard_view(takes_writes=self.replicated_log.is_leader)
+        log = self.replicated_log
+        return self._known_peers.shard_view(
+            takes_writes=log.is_leader,
+            knows_transactions=self.settings.shard == CONTROLLER and log.policy.has_caught_up,
+        )
 
     def _make_log(self) -> ReplicatedLog:
         settings = self.settings

@@ -84,6 +84,8 @@ class ShardView(msgspec.Struct, array_like=True, frozen=True):
     # "" if the shard has no leader, or does not answer.
     leader_id: NameOrNone = ""
     nodes: Annotated[tuple[ShardNode, ...], msgspec.Meta(max_length=VOTER_COUNT_MAX)] = ()
+    # False only if shard 0 is known to have no transactional id.  Nodes before 0.10.0 omit it.
+    may_have_transactions: bool = True
 
     @property
     def leader(self) -> ShardNode | None:

@@ -116,7 +116,7 @@ class RemoteShard:
             # Some Kafka clients ask any listed broker, and wait long for a silent one.
             nodes = [replace(node, kafka_address="", lost_kafka_address="") for node in nodes]
         listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
-        return ShardView(self.view.term, "", tuple(nodes or listed))
+        return replace(self.view, leader_id="", nodes=tuple(nodes or listed))
 
     def _merged_view(self, reports: Sequence[Heartbeat], term_min: int) -> ShardView:
         last = self.view
@@ -132,9 +132,9 @@ class RemoteShard:
         }
         nodes = [_with_own_addresses(node, selves.get(node.node_id)) for node in best.nodes]
         if not led:
-            return ShardView(last.term, "", tuple(nodes))
+            return replace(best, term=last.term, leader_id="", nodes=tuple(nodes))
         self._was_silent = False
-        return ShardView(best.term, best.leader_id, tuple(nodes))
+        return replace(best, nodes=tuple(nodes))
 
     def _dial_only(self, addresses: Sequence[str]) -> None:
         for address in [each for each in self._endpoints if each not in addresses]:

@@ -199,8 +199,12 @@ class KnownPeers:
             return Addresses("", self.client_address)
         return self.configuration.addresses_of(node_id) if self._replica() is not None else NOWHERE
 
-    def shard_view(self, *, takes_writes: bool) -> ShardView:
-        """Describe this node's shard.  The node names itself as leader only if it takes writes."""
+    def shard_view(self, *, takes_writes: bool, knows_transactions: bool) -> ShardView:
+        """Describe this node's shard.  The node names itself as leader only if it takes writes.
+
+        Args:
+            knows_transactions: The node belongs to shard 0, and has caught up since its start.
+        """
         replica = self._replica()
         if replica is None:
             return ShardView()
@@ -208,7 +212,8 @@ class KnownPeers:
         is_led = takes_writes if raft.is_leader else raft.is_led
         leader_id = raft.leader_id if is_led else None
         nodes = [self._shard_node(replica, each) for each in sorted(replica.configuration.members)]
-        return ShardView(raft.term, leader_id or "", tuple(nodes))
+        may_have_any = not knows_transactions or len(replica.state_machine.transactions) > 0
+        return ShardView(raft.term, leader_id or "", tuple(nodes), may_have_any)
 
     def _shard_node(self, replica: Replica, node_id: str) -> ShardNode:
         is_own = node_id == self._settings.node_id

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from contextlib import suppress
 from functools import cache, partial
 
@@ -33,7 +32,6 @@ from distlog.server.kafka.steps.brokers import (
     NO_STATE,
     NO_WAY_OUT,
     Broker,
-    Brokers,
     ShardBrokers,
     all_brokers,
     cluster_id_of,
@@ -41,6 +39,7 @@ from distlog.server.kafka.steps.brokers import (
     is_dead_end,
 )
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
+from distlog.server.kafka.steps.missing_leaders import missing_leader_id
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.server.kafka.wire.schema import ZERO_UUID, Array
@@ -48,11 +47,6 @@ from distlog.server.kafka.wire.schema import ZERO_UUID, Array
 # In every version, the number of a partition follows its error code.
 PARTITION_INDEX_POSITION = 2
 TOPIC_ID_VERSION = 12
-# No broker has this id, but aiokafka takes it for a leader that it cannot reach.
-UNREACHABLE_BROKER_ID = -2
-# The default client ids of aiokafka's consumers and admin clients, and of the admin client of
-# kafka-python 2.0, which sends the same requests.  Their producers have other ids.
-NO_PRODUCER_CLIENT_ID = re.compile(rb"(aiokafka|kafka-python)-[0-9]+\.[0-9]+\.")
 
 
 async def metadata(
@@ -102,7 +96,9 @@ async def metadata(
         is_incomplete = True
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
-    partitions_of = cache(partial(_partitions, request, brokers))
+    partitions_of = cache(
+        partial(_partitions, request, brokers, missing_leader_id(context, request))
+    )
     # A transactional producer or an admin client of librdkafka 2.10 or later hangs if a group's
     # coordinator vanishes from this list before the client has found the next one.  So the list
     # includes recently lost brokers if the request names topics, or is the one that librdkafka
@@ -173,11 +169,12 @@ async def _meet_peers(context: KafkaContext) -> None:
 def _partitions(
     request: Request,
     shards: ShardBrokers,
+    missing_id: int,
     placement: tuple[int, ...],
     epoch_offsets: tuple[int, ...],
     replication_factor: int,
 ) -> Array[MetadataResponsePartition]:
-    """Return the encoded array of a topic's partitions."""
+    """Return the encoded array of a topic's partitions.  `missing_id` stands for no leader."""
     # The partitions with one shard and one offset differ only in their number.  A topic may have
     # 10,000 partitions, and copying a row is five times as fast as the codec.
     kinds = list(zip(placement, epoch_offsets, strict=True))
@@ -190,7 +187,7 @@ def _partitions(
         first = MetadataResponsePartition(
             error_code=brokers.partition_code,
             partition_index=0,
-            leader_id=_leader_id(request, brokers),
+            leader_id=missing_id if brokers.leader_id == NO_BROKER_ID else brokers.leader_id,
             leader_epoch=leader_epoch(brokers.term, offset),
             replica_nodes=replicas.ids,
             isr_nodes=replicas.in_sync_ids,
@@ -201,19 +198,6 @@ def _partitions(
         tails[shard, offset] = row[PARTITION_INDEX_POSITION + INT32.size :]
     rows = [heads[each] + INT32.pack(number) + tails[each] for number, each in enumerate(kinds)]
     return encode_array(rows, request.is_flexible)
-
-
-def _leader_id(request: Request, brokers: Brokers) -> int:
-    """Return the leader of a shard's partitions, or the id that tells this client there is none.
-
-    aiokafka's producer drops a batch that is older than its request timeout when it sees the leader
-    NO_BROKER_ID, and skips the batch's sequence numbers.  Its transactions then commit without this
-    batch and all later ones.  For a leader that it cannot reach, it keeps the batch.
-    """
-    if brokers.leader_id != NO_BROKER_ID or not request.caller.acts_like_aiokafka:
-        return brokers.leader_id
-    may_produce = not NO_PRODUCER_CLIENT_ID.match(request.client_id)
-    return UNREACHABLE_BROKER_ID if may_produce else NO_BROKER_ID
 
 
 APIS = (Api(METADATA, 0, 13, Operation.FIND_TOPICS, metadata),)

@@ -1,0 +1,34 @@
+"""What Metadata tells a producer of aiokafka about partitions without a leader.
+
+    leader   a batch that is older than the request timeout   a record without a key
+    -1       is dropped                                       goes to another partition
+    -2       waits                                            may wait in this partition
+
+aiokafka commits a transaction without a dropped batch, and without all later ones of its partition,
+whose sequence numbers no longer fit.  Metadata does not show whether a producer has transactions,
+and it keeps an answer for its later ones.  So it gets -2 if the cluster has any transactional id.
+"""
+
+from __future__ import annotations
+
+import re
+
+from distlog.base.shard_roles import CONTROLLER
+from distlog.server.kafka.handling.context import KafkaContext
+from distlog.server.kafka.handling.request import Request
+from distlog.server.kafka.steps.brokers import NO_BROKER_ID
+
+# No broker has this id, but aiokafka takes it for a leader that it cannot reach.
+UNREACHABLE_BROKER_ID = -2
+# The default client ids of aiokafka's consumers and admin clients, and of the admin client of
+# kafka-python 2.0, which sends the same requests.  Their producers have other ids.
+NO_PRODUCER_CLIENT_ID = re.compile(rb"(aiokafka|kafka-python)-[0-9]+\.[0-9]+\.")
+
+
+def missing_leader_id(context: KafkaContext, request: Request) -> int:
+    """Return the id that tells this client that a partition has no leader."""
+    if not request.caller.acts_like_aiokafka or NO_PRODUCER_CLIENT_ID.match(request.client_id):
+        return NO_BROKER_ID
+    if context.log.links.view(CONTROLLER).may_have_transactions:
+        return UNREACHABLE_BROKER_ID
+    return NO_BROKER_ID
