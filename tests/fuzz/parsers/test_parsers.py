@@ -83,6 +83,8 @@ def test_inputs_that_long_runs_found_are_handled(tmp_path: Path) -> None:
         # A row marks short records as Kafka batches.
         ("log, 00000000000000000000.batch", 1076),
         ("log with Kafka batches, 00000000000000000000.batch", 4500),
+        # The last row counts more frames than the batches have.
+        ("log with Kafka batches, 00000000000000000000.batch", 661116060),
         # A row begins at the offset 2**64 - 1.
         ("log, 00000000000000000000.batch", 19693),
     ):
