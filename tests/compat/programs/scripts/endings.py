@@ -117,6 +117,17 @@ def older_hook_follows_the_last_async_commit():
     return asyncio.run(read())
 
 
+def older_hook_follows_the_last_outcomes():
+    import distlog
+
+    atexit.register(lambda: print(f"confirmed {confirmation.is_done}"))
+    log = distlog.SyncClient()
+    log.produce(TOPIC, b"finished")
+    jobs = log.queue(TOPIC, group=TOPIC)
+    confirmation = next(iter(jobs)).accept()
+    return jobs
+
+
 def older_hook_closes_a_failing_client():
     import distlog
 
