@@ -53,6 +53,15 @@ async def test_block_wakes_only_the_next_waiting_batch(monkeypatch: pytest.Monke
     assert len(waits) <= len(values)
 
 
+async def test_batches_for_one_shard_wait_in_one_line() -> None:
+    values = numbered(20)
+    async with FakeCluster() as cluster, client_of(cluster) as client:
+        async with await client.open_producer(memory_size=1) as producer:
+            calls = zip(values, [0] * 10 + [None] * 10, strict=True)
+            await asyncio.gather(*(producer.produce_batch([v], partition=p) for v, p in calls))
+        assert cluster.log == values
+
+
 async def test_stopping_releases_blocked_callers() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         cluster.gate.clear()
