@@ -19,6 +19,7 @@ from distlog.server.kafka.handling.caller import AIOKAFKA_METADATA_VERSION
 from distlog.server.kafka.messages.api_versions import API_VERSIONS
 from distlog.server.kafka.messages.find_coordinator import FIND_COORDINATOR
 from distlog.server.kafka.messages.metadata import METADATA
+from distlog.server.kafka.steps.missing_leaders import UNREACHABLE_BROKER_ID
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
@@ -140,6 +141,29 @@ async def test_aiokafka_keeps_its_connections_without_a_majority(cluster):
             answer = read_response(FIND_COORDINATOR.key, 1, await connection.call(asking))
             assert answer.error_code == Code.COORDINATOR_NOT_AVAILABLE
     assert all(each.is_closed for each in closed)
+
+
+@run_by(simulated)
+async def test_cut_off_node_lets_aiokafka_keep_its_batches(cluster):
+    """The node knows of no transactional id, but the others may have one by now."""
+    await wait_for_leader(cluster)
+    await asyncio.sleep(1)
+    last = followers(cluster)[0]
+    port = await port_of(last)
+    asking = request(METADATA.key, AIOKAFKA_METADATA_VERSION, {"topics": [{"name": "default"}]})
+
+    async def leader_id(connection):
+        answer = await connection.call(asking)
+        found = read_response(METADATA.key, AIOKAFKA_METADATA_VERSION, answer)
+        return found.topics[0].partitions[0].leader_id
+
+    aiokafka = await port.connect()
+    assert await aiokafka.call(request(API_VERSIONS.key, 0, {}))
+    for machine in set(cluster.used()) - {last}:
+        machine.kill()
+    await asyncio.sleep(NOTICED_S)
+    assert await leader_id(aiokafka) == UNREACHABLE_BROKER_ID
+    assert await leader_id(await port.connect()) == -1
 
 
 @run_by(simulated)

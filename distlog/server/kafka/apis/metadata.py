@@ -97,7 +97,7 @@ async def metadata(
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(
-        partial(_partitions, request, brokers, missing_leader_id(context, request))
+        partial(_partitions, request, brokers, missing_leader_id(context, request, brokers))
     )
     # A transactional producer or an admin client of librdkafka 2.10 or later hangs if a group's
     # coordinator vanishes from this list before the client has found the next one.  So the list

@@ -6,7 +6,7 @@
 
 aiokafka commits a transaction without a dropped batch, and without all later ones of its partition,
 whose sequence numbers no longer fit.  Metadata does not show whether a producer has transactions,
-and it keeps an answer for its later ones.  So it gets -2 if the cluster has any transactional id.
+and it keeps an answer for its later ones.  So it gets -2 if the cluster may have transactions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import re
 from distlog.base.shard_roles import CONTROLLER
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Request
-from distlog.server.kafka.steps.brokers import NO_BROKER_ID
+from distlog.server.kafka.steps.brokers import NO_BROKER_ID, ShardBrokers
 
 # No broker has this id, but aiokafka takes it for a leader that it cannot reach.
 UNREACHABLE_BROKER_ID = -2
@@ -25,10 +25,12 @@ UNREACHABLE_BROKER_ID = -2
 NO_PRODUCER_CLIENT_ID = re.compile(rb"(aiokafka|kafka-python)-[0-9]+\.[0-9]+\.")
 
 
-def missing_leader_id(context: KafkaContext, request: Request) -> int:
+def missing_leader_id(context: KafkaContext, request: Request, brokers: ShardBrokers) -> int:
     """Return the id that tells this client that a partition has no leader."""
     if not request.caller.acts_like_aiokafka or NO_PRODUCER_CLIENT_ID.match(request.client_id):
         return NO_BROKER_ID
-    if context.log.links.view(CONTROLLER).may_have_transactions:
+    # A node that knows no leader may have missed the first id, and has no other partition to offer.
+    knows_leader = any(each.leader_id != NO_BROKER_ID for each in brokers.values())
+    if context.log.links.view(CONTROLLER).may_have_transactions or not knows_leader:
         return UNREACHABLE_BROKER_ID
     return NO_BROKER_ID
