@@ -149,6 +149,8 @@ async def test_cut_off_node_lets_aiokafka_keep_its_batches(cluster):
     await wait_for_leader(cluster)
     await asyncio.sleep(1)
     last = followers(cluster)[0]
+    await last.log.policy.catch_up()
+    assert not last.log.links.view(0).may_have_transactions
     port = await port_of(last)
     asking = request(METADATA.key, AIOKAFKA_METADATA_VERSION, {"topics": [{"name": "default"}]})
 
