@@ -105,6 +105,11 @@ class ShardBrokers(dict[int, Brokers]):
     def __missing__(self, shard: int) -> Brokers:
         return NO_BROKERS
 
+    @property
+    def knows_leader(self) -> bool:
+        """Whether this node knows the leader of any shard."""
+        return any(brokers.leader_id != NO_BROKER_ID for brokers in self.values())
+
     def replica_count(self, placement: Iterable[int], replication_factor: int) -> int:
         """Return how many replicas all partitions of a topic can list.
 
@@ -244,8 +249,7 @@ def is_dead_end(context: KafkaContext, shards: ShardBrokers) -> bool:
     if not context.log.is_cut_off:
         return False
     own = shards[context.log.shards.number]
-    knows_leader = any(each.leader_id != NO_BROKER_ID for each in shards.values())
-    return not knows_leader and len(own.reachable) < len(own.ids)
+    return not shards.knows_leader and len(own.reachable) < len(own.ids)
 
 
 def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:

@@ -5,8 +5,9 @@
     -2       waits                                            may wait in this partition
 
 aiokafka commits a transaction without a dropped batch, and without all later ones of its partition,
-whose sequence numbers no longer fit.  Metadata does not show whether a producer has transactions,
-and it keeps an answer for its later ones.  So it gets -2 if the cluster may have transactions.
+whose sequence numbers no longer fit.  A request for Metadata does not show whether its producer has
+transactions, and the producer keeps the answer for later transactions.  So every producer gets -2
+if the cluster may have transactions.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ def missing_leader_id(context: KafkaContext, request: Request, brokers: ShardBro
     """Return the id that tells this client that a partition has no leader."""
     if not request.caller.acts_like_aiokafka or NO_PRODUCER_CLIENT_ID.match(request.client_id):
         return NO_BROKER_ID
-    # A node that knows no leader may have missed the first id, and has no other partition to offer.
-    knows_leader = any(each.leader_id != NO_BROKER_ID for each in brokers.values())
-    if context.log.links.view(CONTROLLER).may_have_transactions or not knows_leader:
+    # A node that knows no leader may have missed the first transactional id.  It also has no other
+    # partition to offer for records without a key.
+    if context.log.links.view(CONTROLLER).may_have_transactions or not brokers.knows_leader:
         return UNREACHABLE_BROKER_ID
     return NO_BROKER_ID
