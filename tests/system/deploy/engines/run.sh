@@ -6,7 +6,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 mkdir -p "$1"; work=$(realpath "$1"); shift
 # The last release, from which the chart is upgraded.
-RELEASE=1522a603
+RELEASE=dd92511b
 
 lacks=()
 [ "$(id -u)" = 0 ] || lacks+=("root")
