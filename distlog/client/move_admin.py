@@ -22,7 +22,7 @@ from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import Routing
-from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
 
 # The default limit of a copy, in bytes per second.
 MOVE_RATE_MAX = 50 << 20
@@ -122,17 +122,12 @@ class MoveAdmin:
 
     async def plan(self, move: log_pb2.WantedMove) -> MovePlan:
         response = await self._ask("PlanMove", log_pb2.PlanMoveRequest(move=move))
-        if move.wait_ms:
-            _require_waits(response.plan)
         return _plan_of(response.plan)
 
     async def start(self, move: log_pb2.WantedMove) -> MovePlan:
         """Start a move.  A drain marks its shard first, unless the move would be refused."""
-        is_drain = move.HasField("drained_shard")
-        if is_drain or move.wait_ms:
-            plan = await self.plan(move)
-            if is_drain and not plan.objections:
-                await self.set_draining(move.drained_shard, is_draining=True)
+        if move.HasField("drained_shard") and not (await self.plan(move)).objections:
+            await self.set_draining(move.drained_shard, is_draining=True)
         response = await self._call("StartMove", log_pb2.StartMoveRequest(move=move))
         return _plan_of(response.plan)
 
@@ -165,10 +160,6 @@ class MoveAdmin:
             rerun_jobs=None if rerun_jobs is None else flag("rerun_jobs", rerun_jobs),
             wait_ms=None if wait_s is None else _wait_ms(wait_s),
         )
-        if request.wait_ms:
-            response = await self._ask("DescribeMove", log_pb2.DescribeMoveRequest())
-            if response.HasField("move"):
-                _require_waits(response.move)
         await self._call("ResumeMove", request)
 
     async def set_draining(self, shard: int, *, is_draining: bool) -> None:
@@ -225,12 +216,6 @@ def _with_settings(rate_max: object, wait_s: object, **flags: object) -> log_pb2
 def _wait_ms(wait_s: object) -> int:
     # The node refuses a wait that is too long.
     return round(min(1000 * duration_s("wait_s", wait_s), 1 << 63))
-
-
-def _require_waits(answer: log_pb2.MovePlan | log_pb2.MoveStatus) -> None:
-    """Raise UpgradeNeeded if the node that has answered would ignore a wait."""
-    if not answer.HasField("wait_ms"):
-        raise UpgradeNeeded("Moves with --wait", "the leader of shard 0 (an older version)")
 
 
 def _uint32(name: str, value: object) -> int:

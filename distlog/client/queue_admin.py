@@ -357,8 +357,7 @@ class QueueAdmin:
                 return count
 
     async def set_pause(self, group: str, deadline: Deadline, *, is_paused: bool) -> None:
-        with pause_configs(is_paused=is_paused) as configs:
-            await self.configure(group, configs, deadline)
+        await self.configure(group, pause_configs(is_paused=is_paused), deadline)
 
     async def configure(self, group: str, configs: Mapping[str, str], deadline: Deadline) -> bool:
         request = log_pb2.ConfigureQueueRequest(group=group, configs=configs)

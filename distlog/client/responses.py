@@ -1,19 +1,13 @@
-"""Converts protobuf messages to the client's values.
-
-It also checks that an older node has not silently ignored a part of a request.
-"""
+"""Converts protobuf messages to the client's values."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import address_text, host_and_port
-from distlog.base.levels import FIRST_LEVEL
 from distlog.client.values import (
-    DEFAULT_TOPIC,
     NULL,
     CopyProgress,
     LogLine,
@@ -28,17 +22,6 @@ from distlog.client.values import (
     Server,
     TopicRange,
     offset_in,
-)
-from distlog.errors import AnswerInvalid
-
-# Settings that nodes of the first release cannot change.
-NEW_SETTINGS = ("segment_size_max", "segment_record_count_max", "record_size_max")
-LACKS_CONFIGS = (
-    "lacks its cleanup policy and configs, since its leader runs a version that knows none: "
-    "upgrade it, then set them"
-)
-PartitionResponse = TypeVar(
-    "PartitionResponse", log_pb2.ConsumeResponse, log_pb2.OffsetForTimeResponse
 )
 
 
@@ -112,8 +95,7 @@ def node_status_of(response: log_pb2.StatusResponse) -> NodeStatus:
         is_storage_full=response.storage_full,
         stall_max_ms=response.stall_max_ms,
         stall_count=response.stall_count,
-        # An older node does not send its durability, and always syncs.
-        durability=response.durability or "fsync",
+        durability=response.durability,
         copy=copy_progress_of(response.copy) if response.HasField("copy") else None,
         damaged=tuple(response.scrub.damaged),
         target=response.target,
@@ -133,8 +115,7 @@ def node_status_of(response: log_pb2.StatusResponse) -> NodeStatus:
             LogLine(each.time_ms, each.level, each.logger, each.text)
             for each in response.last_problems
         ),
-        # An older node does not send its level, and supports only the first level.
-        level=response.level or FIRST_LEVEL,
+        level=response.level,
         group_count=response.group_count if response.HasField("group_count") else None,
     )
 
@@ -186,10 +167,7 @@ def member_of(member: log_pb2.MemberStatus) -> Member:
 
 
 def normalized_address(text: str) -> str:
-    """Normalize an address that a node has sent; return "" if it is invalid.
-
-    Nodes of version 0.1 omit the brackets of IPv6 addresses.
-    """
+    """Normalize an address that a node has sent; return "" if it is invalid."""
     address = host_and_port(text)
     return address_text(*address) if address else ""
 
@@ -223,48 +201,3 @@ def merged(responses: Iterable[Sequence[Server]]) -> list[Server]:
         is_leader = leader is not None and server.node_id == leader.node_id
         by_id[server.node_id] = Server(server.node_id, address, is_leader, connected)
     return [by_id[node_id] for node_id in sorted(by_id)]
-
-
-def of_partition(response: PartitionResponse, topic: str, partition: int) -> PartitionResponse:
-    """Return `response`, or raise AnswerInvalid if it is about another partition."""
-    if response.partition != partition:
-        problem = (
-            f"was read in partition {response.partition}, not {partition}: the node runs a version "
-            "without partitions"
-        )
-        raise AnswerInvalid(topic or DEFAULT_TOPIC, problem)
-    return response
-
-
-def check_created(
-    request: log_pb2.CreateTopicRequest, response: log_pb2.CreateTopicResponse
-) -> None:
-    """Raise AnswerInvalid if the leader has ignored a setting."""
-    if request.partition_count > max(1, response.partition_count):
-        problem = (
-            "was created with 1 partition, since its leader runs a version that knows no others: "
-            "upgrade it, then add them"
-        )
-        raise AnswerInvalid(request.topic, problem)
-    if response.record_size_max != request.record_size_max:
-        problem = (
-            "was created without a limit for records, since its leader runs a version that knows "
-            "none: upgrade it, then set one"
-        )
-        raise AnswerInvalid(request.topic, problem)
-    if request.configs and not response.knows_configs:
-        raise AnswerInvalid(request.topic, LACKS_CONFIGS)
-
-
-def check_configured(
-    request: log_pb2.ConfigureTopicRequest, response: log_pb2.ConfigureTopicResponse
-) -> None:
-    """Raise AnswerInvalid if the leader has ignored a setting."""
-    if any(map(request.HasField, NEW_SETTINGS)) and not response.segment_size_max:
-        problem = (
-            "keeps its segments and its limit for records, since its leader runs a version that "
-            "cannot change them: upgrade it"
-        )
-        raise AnswerInvalid(request.topic, problem)
-    if (request.configs or request.reset_configs) and not response.knows_configs:
-        raise AnswerInvalid(request.topic, LACKS_CONFIGS)

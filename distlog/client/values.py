@@ -485,7 +485,7 @@ class NodeStatus:
         target: The intended number of voters; 0: every member votes.
         planned: Planned membership changes, in order; empty unless the node leads.
         is_ready: Whether the node serves clients.
-        state: The node's state in one word; "" for an older version.
+        state: The node's state in one word.
         problem: Why the node is not ready, or is limited.
         uptime_s: The seconds since the node started.
         disk_free: Free bytes on its disk; None: unknown.

@@ -7,8 +7,6 @@ import typing
 from dataclasses import dataclass
 from typing import Any, ClassVar, Self
 
-from distlog.errors.older_nodes import with_cause
-
 
 @dataclass(eq=False)
 class DistlogError(Exception):
@@ -53,11 +51,10 @@ class DistlogError(Exception):
         Args:
             metadata: A result of `metadata`.
         """
-        texts = with_cause(cls.reason, metadata)
         types = typing.get_type_hints(cls)
         values: dict[str, Any] = {}
         for field in dataclasses.fields(cls):
-            text = texts.get(field.name)
+            text = metadata.get(field.name)
             wanted = types[field.name]
             if wanted in (int, float, str):
                 values[field.name] = wanted() if text is None else wanted(text)

@@ -22,7 +22,6 @@ BEHIND_MIN_MS = 3_600_000
 COPY_AGAIN = "delete the topic here to copy it again, or keep it with --failover --topics NAME"
 LEAVE_OUT = "trim the source beyond that record, or leave the topic out with --topics; then restart"
 NO_TOPICS = "the source shows no selected topic: check --topics, and the rights of its login"
-UPGRADE = "this cluster has no mirror topics yet: upgrade all its nodes"
 # After a failover this topic has the only copy of the new records, so never advise its deletion.
 NO_MIRROR = (
     "it exists here, and is no mirror, so programs may be writing to it: after a failover, stop "

@@ -7,9 +7,8 @@ from contextlib import suppress
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.display import count_text, names_text
-from distlog.base.levels import MIRRORS_LEVEL
 from distlog.client import Client, TopicRange
-from distlog.client.admin import at_shard, routing_of
+from distlog.client.admin import routing_of
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -45,8 +44,6 @@ QUEUES_REPEAT = (
 async def preview(mirror: Mirror) -> list[str]:
     """Print the topics with their groups, and return the obstacles.  Raises FAILURES."""
     options = mirror.options
-    if older := await _older_nodes(mirror.client):
-        return [f"mirror topics need a newer version: upgrade {names_text(older)}"]
     voter_count = len(await mirror.client.servers())
     facts = ClusterFacts(0, voter_count, TopicDefaults(), has_object_store=True)
     here = {topic.name: topic for topic in await mirror.client.list_topics()}
@@ -87,16 +84,6 @@ async def preview(mirror: Mirror) -> list[str]:
         if problem := await _group_obstacle(mirror.client, name):
             found.append(f"group {name!r} (--groups can leave it out): {problem}")
     return found
-
-
-async def _older_nodes(client: Client) -> list[str]:
-    older = []
-    # The copy itself needs no right to describe the cluster.
-    with suppress(NotAuthorized):
-        for shard in await routing_of(client).shard_numbers():
-            members = await at_shard(client, shard).members()
-            older += [each.node_id for each in members if 0 < each.level_max < MIRRORS_LEVEL]
-    return older
 
 
 def _describe(mirror: Mirror, topic: SourceTopic, readers: list[str] | None) -> None:

@@ -220,16 +220,13 @@ class KafkaSource:
     async def queues(self, options: MirrorOptions) -> SourceQueues:
         """Return the selected queues that the login may describe.  Call `topics` first.
 
-        Kafka and older releases of distlog show none.
+        Kafka shows none.
         """
         found = SourceQueues({}, [])
         if not (options.wants_groups and is_distlog(self._source_id(NO_TOPIC_ID))):
             return found
         (listing,) = (await self._read([QUEUE_PREFIX], require_stable=False)).values()
         if isinstance(listing, kafka.KafkaError):
-            # An older release takes the prefix for the name of a group.
-            if listing.code() == kafka.KafkaError.GROUP_AUTHORIZATION_FAILED:
-                return found
             raise failure_of(listing, self._explain)
         names = filter(options.selects_group, (each.metadata for each in listing.values()))
         answers = await self._read([QUEUE_PREFIX + name for name in names], require_stable=False)

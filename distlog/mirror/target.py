@@ -215,6 +215,4 @@ async def last_schema_id(client: Client) -> int:
         lambda node, timeout_s: node.schemas.ListSchemas(request, timeout=timeout_s),
         Deadline(TIMEOUT_S),
     )
-    # Nodes before 0.9.0 do not send their counter.
-    listed = (each.schema_id for subject in response.subjects for each in subject.versions)
-    return response.last_schema_id or max(listed, default=0)
+    return response.last_schema_id

@@ -243,8 +243,6 @@ class TopicCopier:
                 exist_ok=True,
             )
         except InvalidRequest as error:
-            if error.cause == causes.SETTING_UNKNOWN and not self._options.configs:
-                raise TopicStopped(obstacles.UPGRADE) from None
             raise TopicStopped(f"it cannot be created: {error}") from None
         self.here[source.name] = await self._client.describe_topic(source.name)
         partitions = count_text(len(source.ends), "partition")
@@ -397,7 +395,7 @@ class TopicCopier:
         wanted = MirrorBehind(since_ms, missing) if missing else None
         for name, copy in sorted(self.copies.items()):
             if notes[name] != wanted:
-                # The next survey tries again.  A leader of 0.7.0 lacks this setting.
+                # The next survey tries again.
                 with suppress(*FAILURES):
                     await self._set(copy.source, {MIRROR_BEHIND: str(wanted) if wanted else None})
             wanted = None

@@ -43,6 +43,7 @@ from distlog.errors import (
     RecordTooLarge,
     TopicExists,
     TopicNotFound,
+    causes,
 )
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from tests.support.client_faults import REFUSALS, UNTOLD, Fault
@@ -144,8 +145,6 @@ class FakeCluster:
         self.interval_ms = 0
         # False imitates version 0.1, which always uses partition 0.
         self.knows_partitions = True
-        # False imitates nodes that ignore an expected offset.
-        self.knows_conditions = True
         # Called right after the next append.
         self.after_next_append: Callable[[], None] = lambda: None
         # Expire all producers right after the next append.
@@ -332,7 +331,7 @@ class FakeCluster:
     def _check_expected_offset(
         self, request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest, offset: int
     ) -> None:
-        if not self.knows_conditions or isinstance(request, log_pb2.ProduceBatchRequest):
+        if isinstance(request, log_pb2.ProduceBatchRequest):
             return
         if request.HasField("expected_offset") and request.expected_offset != offset:
             raise OffsetMismatch(request.expected_offset, offset)
@@ -359,8 +358,6 @@ class FakeCluster:
         if request.topic in self.topics:
             raise TopicExists(request.topic)
         topic = self.topics[request.topic] = FakeTopic(topic_id=self._new_id(), created=request)
-        if not self.knows_partitions:
-            return log_pb2.CreateTopicResponse(topic_id=topic.topic_id)
         self.add_to(topic, request.partition_count)
         partition_count = len(topic.partitions)
         return log_pb2.CreateTopicResponse(
@@ -373,7 +370,7 @@ class FakeCluster:
         topic = self.topic(request.topic)
         if request.partition_count <= len(topic.partitions):
             problem = f"must be more than {len(topic.partitions)}"
-            raise InvalidRequest("partition_count", problem)
+            raise InvalidRequest("partition_count", problem, cause=causes.PARTITION_COUNT_REACHED)
         self.add_to(topic, request.partition_count)
         return log_pb2.AddPartitionsResponse(partition_count=request.partition_count)
 
@@ -394,7 +391,7 @@ class FakeCluster:
         for name in names:
             if request.HasField(name):
                 setattr(created, name, getattr(request, name))
-        segment_size_max = created.segment_size_max or (64 << 20 if self.knows_partitions else 0)
+        segment_size_max = created.segment_size_max or 64 << 20
         return log_pb2.ConfigureTopicResponse(
             retention_size=created.retention_size,
             retention_age_ms=created.retention_age_ms,
@@ -504,7 +501,7 @@ class FakeNode:
         self.address = ""
         # The address that the node advertises; "" for its own.
         self.advertised = ""
-        # False for a node before 0.7.0, which sends no id and ignores the route of a call.
+        # False for a node with `--relay-calls false`.
         self.relays = True
         # The node's shard and the data shards, only for its response to GetServers.
         self.shard = 0
@@ -615,8 +612,10 @@ class FakeEntry:
 
     def _target(self, route: str | None) -> FakeNode | None:
         entry = self._node
-        if route is None or not entry.relays or entry.is_down:
+        if route is None or entry.is_down:
             return entry
+        if not entry.relays:
+            return None
         cluster_id = entry.other_cluster_id or self._cluster.cluster_id
         for node in self._cluster.nodes:
             is_lost = node.is_down or node.is_stopped or node.other_cluster_id

@@ -11,6 +11,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import message_of, status_of
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import (
     DistlogError,
     LeadershipNotTransferred,
@@ -158,13 +159,13 @@ class FakeLogService(log_pb2_grpc.LogServicer):
         if self._node.delusion is not None:
             named = self._node.delusion
         return log_pb2.GetServersResponse(
-            node_id=self._node.node_id if self._node.relays else "",
+            node_id=self._node.node_id,
             shard=self._node.shard,
             shards=self._node.shards,
             cluster_id=self._node.other_cluster_id or self._cluster.cluster_id,
             problem=self._cluster.problem,
             record_size_max=self._cluster.record_size_max,
-            level_max=3 if self._cluster.knows_conditions else 0,
+            level_max=HIGHEST_LEVEL,
             servers=[
                 log_pb2.Server(
                     id=node.node_id,
@@ -368,7 +369,20 @@ class FakeClusterService(log_pb2_grpc.ClusterServicer):
             await fail(context, error)
         else:
             name = request.topic or "default"
-            return log_pb2.DescribeTopicResponse(topic=self._topic_status(name))
+            topic = self._topic_status(name)
+            if not request.only_placement:
+                return log_pb2.DescribeTopicResponse(topic=topic)
+            first = log_pb2.PartitionStatus(
+                start_offset=topic.start_offset,
+                high_watermark=topic.high_watermark,
+                last_timestamp_ms=topic.last_timestamp_ms,
+                size=topic.size,
+            )
+            own = [first, *topic.partitions]
+            placement = log_pb2.TopicPlacement(
+                topic_id=topic.topic_id, shards=[0] * len(own), own=own
+            )
+            return log_pb2.DescribeTopicResponse(placement=placement)
 
     async def ListTopics(self, request: log_pb2.ListTopicsRequest, context: Any) -> Any:
         await self._node.enter("ListTopics", context)

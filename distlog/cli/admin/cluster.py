@@ -11,7 +11,6 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from distlog.base.display import printable, size_text, time_text
-from distlog.base.levels import FIRST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.admin import leave, members, wait
 from distlog.cli.common import watching
@@ -419,8 +418,10 @@ def _reported_by_node(node_id: str, status: NodeStatus) -> dict[str, Any]:
         "damaged": list(status.damaged),
         "version": status.version,
         "level": status.level,
-        # Older versions do not report their highest level, and support only the first.
-        "level_max": FIRST_LEVEL,
+        "level_max": None,
+        "ready": status.is_ready,
+        "state": status.state,
+        "uptime_s": round(status.uptime_s, 1),
         "groups": status.group_count,
         "topics": topics_of(status),
         "problem": status.problem,
@@ -433,12 +434,7 @@ def _reported_by_node(node_id: str, status: NodeStatus) -> dict[str, Any]:
     itself = next((each for each in status.members if each.node_id == node_id), None)
     if itself is not None:
         fields["rack"] = itself.rack or None
-        fields["level_max"] = itself.level_max or FIRST_LEVEL
-    # Older versions report none of these three.
-    if status.state:
-        fields["ready"] = status.is_ready
-        fields["state"] = status.state
-        fields["uptime_s"] = round(status.uptime_s, 1)
+        fields["level_max"] = itself.level_max
     return fields
 
 

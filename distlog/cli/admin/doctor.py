@@ -225,7 +225,7 @@ async def examine_metadata(leader: RemoteNode | None) -> list[Finding]:
 
     found = []
     if leader:
-        # A released node lacks the calls, and other findings report a leader that fails.
+        # Other findings report a leader that fails.
         with contextlib.suppress(AioRpcError):
             cluster = leader.cluster
             response = await cluster.ListShards(log_pb2.ListShardsRequest(), timeout=TIMEOUT_S)

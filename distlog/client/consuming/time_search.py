@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.responses import of_partition
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import read_partition
 from distlog.client.transport.routing import Routing
@@ -38,5 +37,4 @@ async def search_time(
         deadline,
         prefer,
     )
-    offset = of_partition(found, topic, partition).offset
-    return TimePosition(offset_in(partition)(offset), found.found)
+    return TimePosition(offset_in(partition)(found.offset), found.found)

@@ -20,7 +20,7 @@ from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, Iden
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.records import block_of, encoded, form_of
 from distlog.client.traced import attempt
-from distlog.client.transport.attempts import Deadline, is_unknown_call, write_error
+from distlog.client.transport.attempts import Deadline, write_error
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.placement import forget_placement, placement_of
 from distlog.client.transport.routing import Routing
@@ -30,7 +30,6 @@ from distlog.errors import (
     OffsetMismatch,
     PartitionCountChanged,
     ShardUnavailable,
-    UpgradeNeeded,
     WrongShard,
 )
 from distlog.records.kafka.packing import NO_TIME
@@ -238,8 +237,6 @@ async def _transact(
             span, node, "Transact", request, timeout_s, metadata
         )
     except grpc.aio.AioRpcError as error:
-        if is_unknown_call(error):
-            raise UpgradeNeeded("Transactions", f"{node.title} (an older version)") from None
         # `GroupMembership.commit_in` catches distlog's errors, not those of gRPC.
         raise write_error(error, node.title) from None
     return response

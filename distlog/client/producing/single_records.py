@@ -25,12 +25,10 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from operator import attrgetter
 
-import grpc.aio
-
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
-from distlog.base.levels import CONDITIONS_LEVEL
+from distlog.api.status import error_from_message
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import header_pairs
 from distlog.client.producing.identities import IDENTITY_COUNT_MAX, Delivery, IdentityPool, Response
@@ -50,10 +48,9 @@ from distlog.client.records import (
     encoded,
     form_of,
     message_of,
-    refusal_of,
 )
 from distlog.client.traced import attempt, attempted, begin_send, sent
-from distlog.client.transport.attempts import RETRIED, Deadline, read_error
+from distlog.client.transport.attempts import RETRIED, Deadline
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import ProduceStream
@@ -143,8 +140,6 @@ class SingleRecords:
         # The timer that closes the stream while it is unused.
         self._closing: asyncio.TimerHandle | None = None
         self._large_turn = asyncio.Lock()
-        # Whether the cluster is known to check expected offsets.
-        self._has_conditions = False
 
     def produce(
         self,
@@ -487,11 +482,8 @@ class SingleRecords:
         for name, content in header_pairs(headers):
             request.headers.add(name=name, value=content)
         metadata = size_metadata(request.ByteSize())
-        is_conditional = expected_offset is not None
 
         async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceResponse:
-            if is_conditional and not self._has_conditions:
-                await _require_conditions(node, timeout_s)
             response: log_pb2.ProduceResponse = await attempt(
                 call.span, node, "Produce", request, timeout_s, metadata
             )
@@ -499,8 +491,6 @@ class SingleRecords:
 
         delivery = Delivery([request], send, call.deadline, call.span)
         response = await self._identities.deliver(self._noted([call], delivery))
-        # A node checked the offset, so no older version can become a member from now on.
-        self._has_conditions = self._has_conditions or is_conditional
         return offset_in(response.partition, of_several=partition_count > 1)(response.offset)
 
     async def _deliver_as_batch(
@@ -551,18 +541,8 @@ async def _exchange(
     data = large_field.join(request.SerializeToString(), BLOCK_FIELD, *parts)
     response = await stream.call(data, timeout_s, is_alone=is_alone)
     if response.HasField("error"):
-        raise refusal_of(response.error)
+        raise error_from_message(response.error)
     return response
-
-
-async def _require_conditions(node: RemoteNode, timeout_s: float) -> None:
-    """Raise UpgradeNeeded if the node would ignore an expected offset; Unreachable if silent."""
-    try:
-        response = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
-    except grpc.aio.AioRpcError as failure:
-        raise read_error(failure, node.title) from None
-    if response.level_max < CONDITIONS_LEVEL:
-        raise UpgradeNeeded("Appends with an expected offset", f"{node.title} (an older version)")
 
 
 def _fail(calls: Sequence[Call], error: DistlogError) -> None:

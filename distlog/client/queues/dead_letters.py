@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from functools import partial
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
@@ -13,13 +12,11 @@ from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import Routing
 from distlog.errors import (
-    InvalidRequest,
     NoLeader,
     OutcomeUnknown,
     TopicExists,
     TopicNotFound,
     Unreachable,
-    causes,
 )
 
 # The setting by which a dead-letter topic gains a partition on each shard that needs one.
@@ -53,19 +50,10 @@ async def _create_topic(routing: Routing, topic: str, shards: set[int], deadline
         configs["distlog.shards"] = ",".join(map(str, sorted(shards)))
     count = max(1, len(shards))
     request = log_pb2.CreateTopicRequest(topic=topic, partition_count=count, configs=configs)
-    create = partial(
-        retries.change,
-        routing,
-        lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
-        deadline,
-        already_done=TopicExists,
-    )
     with contextlib.suppress(TopicExists):
-        try:
-            await create()
-        except InvalidRequest as error:
-            if error.cause != causes.SETTING_UNKNOWN:
-                raise
-            # A leader before 0.6.0 lacks the setting, and lets every topic grow.
-            del request.configs[GROWS]
-            await create()
+        await retries.change(
+            routing,
+            lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
+            deadline,
+            already_done=TopicExists,
+        )

@@ -17,13 +17,13 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import topic_range_of
 from distlog.client.transport import retries
-from distlog.client.transport.attempts import Deadline, is_unknown_call
+from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import Routing
 from distlog.client.values import TopicRange
 from distlog.errors import DistlogError
 
-# Nodes before version 0.6 have no watches, and others have a limit.  Try again after this time.
+# A node has a limit of watches.  Try again after this time.
 REFUSED_PAUSE_S = 300.0
 
 
@@ -49,8 +49,7 @@ class TopicWatch:
                         await self._until_change(topic, silence, silence_s)
                         silence.reschedule(earliest)
                 except grpc.aio.AioRpcError as failure:
-                    is_at_limit = failure.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
-                    if is_at_limit or is_unknown_call(failure):
+                    if failure.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
                         self._refused_at = now()
                 except DistlogError:
                     pass

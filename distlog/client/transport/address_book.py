@@ -30,7 +30,6 @@ class Responder(NamedTuple):
 
     # The id of the node's own shard; "" while the node is forming.
     cluster_id: str
-    # "" if the node `is_older`.
     node_id: str
     response: log_pb2.GetServersResponse
 
@@ -38,26 +37,15 @@ class Responder(NamedTuple):
     def of(cls, response: log_pb2.GetServersResponse) -> Responder:
         return cls(view_of(response, response.shard).cluster_id, response.node_id, response)
 
-    @property
-    def is_older(self) -> bool:
-        """Whether the node is older than 0.7.0.  It neither tells its id nor relays calls."""
-        return not self.node_id
-
     def is_member(self, cluster_id: str, node_id: str) -> bool:
-        """Return whether this is certainly that member.  An older node must be the only member."""
-        if not cluster_id or self.cluster_id != cluster_id:
-            return False
-        if not self.is_older:
-            return self.node_id == node_id
-        members = view_of(self.response, self.response.shard).servers
-        return [each.id for each in members] == [node_id]
+        """Return whether this is certainly that member."""
+        return bool(cluster_id) and (self.cluster_id, self.node_id) == (cluster_id, node_id)
 
     def mismatch_text(self) -> str:
         """Describe this node for an error, because it has answered instead of the expected one."""
-        node = self.node_id or "a node"
         if not self.cluster_id:
-            return f"{node} answers there, and has not joined a cluster yet"
-        return f"{node} of cluster {self.cluster_id} answers there"
+            return f"{self.node_id} answers there, and has not joined a cluster yet"
+        return f"{self.node_id} of cluster {self.cluster_id} answers there"
 
 
 class AddressBook:
@@ -156,16 +144,11 @@ class AddressBook:
 
     def proves(self, responder: Responder, cluster_id: str, member: Advertiser) -> bool:
         """Return whether the answer from a member's advertised address proves that address."""
-        if not cluster_id or responder.cluster_id != cluster_id:
-            return False
-        if responder.is_older:
-            # Such a node cannot say who it is, so the id of its cluster has to be enough.
-            return True
-        return responder.node_id == member.node_id and member.address not in self.shared
+        return responder.is_member(cluster_id, member.node_id) and member.address not in self.shared
 
     def is_entry(self, address: str, responder: Responder) -> bool:
         """Return whether the node at an address may relay calls."""
-        if responder.is_older or not self.is_in_cluster(responder):
+        if not self.is_in_cluster(responder):
             return False
         return address in self.given or self.is_own_address(address, responder)
 

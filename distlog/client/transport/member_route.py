@@ -58,7 +58,6 @@ REFUSAL_AGE_MAX_S = 1.0
 SEARCH_COUNT_MAX = 100
 # In place of a unary call's path: the way is for a stream.
 FOR_STREAM = ""
-UPGRADE_ADVICE = "the node there is too old to relay calls: upgrade the cluster to 0.7.0"
 
 
 class Way(NamedTuple):
@@ -225,7 +224,8 @@ class MemberRoute:
                 raise self._not_relayed(way, problem_of(failure)) from None
             raise
         if way.entry:
-            self._check_relayed(way, rpc.path, response)
+            if rpc.path in (GET_SERVERS, STATUS):
+                self._note_relayed_answer()
         elif rpc.path == GET_SERVERS and not self._judge(way.connection, Responder.of(response)):
             raise NoRoute("")
         return response
@@ -253,7 +253,7 @@ class MemberRoute:
     def _is_forming(self, responder: Responder | None) -> bool:
         if responder is None or responder.cluster_id:
             return False
-        return responder.node_id in ("", self._member.node_id)
+        return responder.node_id == self._member.node_id
 
     # --- Finding a way ---
 
@@ -418,12 +418,9 @@ class MemberRoute:
             except grpc.aio.AioRpcError as failure:
                 problem = problem_of(failure)
             else:
-                if self._way_through(address, path) is not None:
+                if self._way_through(address, path) or self._book.is_in_cluster(responder):
                     return
-                is_in_cluster = self._book.is_in_cluster(responder)
-                if is_in_cluster and not responder.is_older:
-                    return
-                problem = UPGRADE_ADVICE if is_in_cluster else responder.mismatch_text()
+                problem = responder.mismatch_text()
                 if self._book.advertiser_at(address) is None:
                     # A balancer may choose a better node for the next connection.
                     connections.give_up(connection)
@@ -444,21 +441,6 @@ class MemberRoute:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         return ""
-
-    def _check_relayed(self, way: Way, path: str, response: Any) -> None:
-        """Raise NoRoute if an older entry has ignored the header, and answered for itself."""
-        if path == GET_SERVERS:
-            is_member = self._is_member(Responder.of(response))
-        elif path == STATUS:
-            is_in_shard = response.cluster_id == self._cluster_id
-            is_member = is_in_shard and response.node_id == self._member.node_id
-        else:
-            return
-        if not is_member:
-            self._leave(way)
-            way.connections.give_up(way.connection)
-            raise self._not_relayed(way, UPGRADE_ADVICE)
-        self._note_relayed_answer()
 
     def _note_relayed_answer(self) -> None:
         relay = self._relay

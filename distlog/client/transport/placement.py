@@ -18,7 +18,7 @@ from typing import NamedTuple, TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
-from distlog.client.responses import partition_range_of, topic_range_of
+from distlog.client.responses import partition_range_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import RemoteNode
@@ -91,10 +91,6 @@ async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
         deadline,
         at_any_shard=True,
     )
-    if not response.HasField("placement"):
-        # The node is older than shards.
-        count = 1 + len(response.topic.partitions)
-        return Placement(response.topic.topic_id, (CONTROLLER,) * count, asked_at)
     shards = tuple(response.placement.shards)
     if data_shards_in(shards):
         routing.shards.expect(shards)
@@ -239,12 +235,8 @@ async def describe_partition(
     async def describe(node: RemoteNode, timeout_s: float) -> TopicPart:
         response = await node.cluster.DescribeTopic(request, timeout=timeout_s)
         placement = response.placement
-        if response.HasField("placement"):
-            own = tuple(map(partition_range_of, placement.own))
-            found = TopicPart(topic, placement.topic_id, len(placement.shards), own)
-        else:
-            # The node is older than shards.
-            found = TopicPart.whole(topic_range_of(response.topic))
+        own = tuple(map(partition_range_of, placement.own))
+        found = TopicPart(topic, placement.topic_id, len(placement.shards), own)
         for each in found.partitions:
             if each.partition == partition:
                 return found._replace(partitions=(each,))

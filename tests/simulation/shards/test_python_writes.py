@@ -256,7 +256,7 @@ async def test_running_clients_use_a_new_shard(shards):
         consumer = client.consume("t")
         await client.produce("t", b"before")
         assert (await anext(consumer)).value == b"before"
-        with pytest.raises(InvalidRequest, match="only shard 0"):
+        with pytest.raises(InvalidRequest, match="no shard 1"):
             await admin.add_partitions("t", partition_count=2, shards=1)
         await shards.add()
         with pytest.raises(InvalidRequest, match="allow_split"):

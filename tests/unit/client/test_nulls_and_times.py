@@ -14,10 +14,8 @@ from kafka.record import MemoryRecords
 
 import distlog
 from distlog import NULL, NewRecord, Record
-from distlog.api.log.v1 import log_pb2
-from distlog.api.status import message_of
-from distlog.client.records import block_of, packer, refusal_of, stored_form
-from distlog.errors import InvalidRequest, OffsetMismatch, RecordTooLarge, UpgradeNeeded
+from distlog.client.records import block_of, packer, stored_form
+from distlog.errors import InvalidRequest, OffsetMismatch, RecordTooLarge
 from distlog.records.kafka import check_batch
 from distlog.records.kafka.packing import TIME_MAX_MS
 from tests.support.fake_cluster import FakeCluster
@@ -115,33 +113,6 @@ async def test_wrong_times_and_keyless_none_are_refused() -> None:
         with pytest.raises(TypeError, match="takes one value"):
             await client.produce(topic="orders", key=b"k")  # type: ignore[call-overload]
         assert cluster.log == []
-
-
-async def test_node_without_kafka_batches_stores_no_tombstone() -> None:
-    # Like version 0.1, the fake cluster knows only plain and structured blocks.
-    async with FakeCluster() as cluster, client_of(cluster) as client:
-        outcomes = await asyncio.gather(
-            client.produce(None, key=b"k"),
-            client.produce(None, key=b"k", expected_offset=0),
-            client.produce(b"v", timestamp_ms=THEN),
-            client.produce(b"neighbour"),
-            return_exceptions=True,
-        )
-        assert list(map(type, outcomes)) == [UpgradeNeeded] * 3 + [int]
-        producer = await client.open_producer()
-        await producer.produce(None, key=b"k")
-        with pytest.raises(UpgradeNeeded):
-            await producer.close()
-        assert cluster.log == [b"neighbour"]
-
-
-def test_times_on_version_0_2_need_upgrade() -> None:
-    problem = (
-        "a Kafka batch has neither times (-1) nor a producer here: the request names the "
-        "producer, and the node adds the time"
-    )
-    refused: log_pb2.Error = message_of(InvalidRequest("block", problem))
-    assert isinstance(refusal_of(refused), UpgradeNeeded)
 
 
 FIELD = st.none() | st.binary(max_size=70)

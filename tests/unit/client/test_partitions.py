@@ -20,7 +20,6 @@ from distlog.client.producing import window
 from distlog.client.producing.sender import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
-    DistlogError,
     InvalidRequest,
     OutOfSequence,
     PartitionNotFound,
@@ -366,29 +365,6 @@ async def test_copied_offset_keeps_its_partition() -> None:
 
 
 # --- Nodes that do not know partitions ---
-
-
-async def test_node_without_partitions_is_detected() -> None:
-    async with FakeCluster() as cluster, client_of(cluster) as client:
-        cluster.knows_partitions = False
-        cluster.fill([b"a", b"b"])
-        for call, error in (
-            (client.produce(b"x", partition=1), PartitionNotFound),
-            (client.open_producer(partition=1), PartitionNotFound),
-            (client.trim_topic(start_offset=1, partition=1), PartitionNotFound),
-            (client.read(0, partition=1), AnswerInvalid),
-            (client.offset_for_time(0, partition=1), AnswerInvalid),
-            (read(client.consume(partition=1), 1), AnswerInvalid),
-            (client.create_topic("orders", partition_count=2), AnswerInvalid),
-        ):
-            with pytest.raises(DistlogError) as caught:
-                await call
-            assert type(caught.value) is error
-        assert cluster.log == [b"a", b"b"]
-        assert cluster.topics["default"].start_offset == 0
-        # Callers that use no partitions notice nothing.
-        assert await client.produce(b"c", key=b"k") == 2
-        assert [each.value for each in await read(client.consume(), 3)] == [b"a", b"b", b"c"]
 
 
 async def test_response_for_wrong_partition_stops_writes() -> None:

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Client
-from distlog.errors import InvalidRequest, OffsetMismatch, UpgradeNeeded
+from distlog.errors import InvalidRequest, OffsetMismatch
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
@@ -56,14 +56,6 @@ async def test_retry_of_lost_attempt_is_refused_for_sure() -> None:
         assert (refused.value.expected, refused.value.actual) == (0, 1)
         await client.produce(b"b", expected_offset=1)
         assert cluster.log == [b"a", b"b"]
-
-
-async def test_node_without_conditions_gets_no_write() -> None:
-    async with FakeCluster() as cluster, client_of(cluster) as client:
-        cluster.knows_conditions = False
-        with pytest.raises(UpgradeNeeded, match="expected offset need a newer version"):
-            await client.produce(b"a", expected_offset=7)
-        assert cluster.log == []
 
 
 async def test_partitioned_topic_has_no_single_end() -> None:

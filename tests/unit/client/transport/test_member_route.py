@@ -63,13 +63,11 @@ async def other_node(cluster_id="other", host=""):
 # --- Proofs ---
 
 
-@pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize("cluster_id", ["other", ""])
-async def test_stranger_gets_only_probes(cluster_id, is_older):
+async def test_stranger_gets_only_probes(cluster_id):
     async with hidden(1) as cluster, other_node(cluster_id) as stranger:
         (node,) = cluster.nodes
         node.advertised = stranger.address
-        node.relays = stranger.relays = not is_older
         async with client_at(node.address) as client:
             assert (await client.node_status(stranger.address)).cluster_id == "c1"
             await client.produce(b"a")
@@ -274,11 +272,10 @@ async def test_proven_member_is_an_entry():
         assert routes(cluster.nodes[1], "ProduceBatch") == {"c1/n1"}
 
 
-@pytest.mark.parametrize("entry", ["isolated", "older", "isolated and advertised"])
+@pytest.mark.parametrize("entry", ["isolated", "isolated and advertised"])
 async def test_balancer_chooses_again(entry):
     async with hidden() as cluster, Forwarder(cluster.addresses[1]) as balancer:
         cluster.nodes[1].is_cut_off = "isolated" in entry
-        cluster.nodes[1].relays = entry != "older"
         for node in cluster.nodes if "advertised" in entry else ():
             node.advertised = balancer.address
         async with client_at(balancer.address) as client:
@@ -324,23 +321,6 @@ async def test_refreshes_skip_a_member_while_it_is_down(monkeypatch):
         assert [metadata.get(ROUTE) for _, metadata in entry.arrivals].count("c1/n3") == 1
         down.is_down = False
         await down.called("GetServers")
-
-
-async def test_answer_of_an_older_entry_is_not_the_members():
-    async with hidden() as cluster, client_at(cluster.addresses[1]) as client:
-        await client.servers()
-        # A proxy for HTTP/2 chooses a node for each call.
-        cluster.nodes[1].relays = False
-        with pytest.raises(Unreachable, match="upgrade the cluster"):
-            await client.node_status(cluster.nodes[0].advertised)
-
-
-async def test_older_nodes_may_share_an_address():
-    async with FakeCluster() as cluster, client_at(cluster.addresses[1]) as client:
-        for node in cluster.nodes:
-            node.relays = False
-            node.advertised = cluster.addresses[0]
-        assert await client.produce(b"a") == 0
 
 
 async def test_given_address_means_the_node_that_answers_there():

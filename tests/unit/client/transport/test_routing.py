@@ -12,7 +12,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Client, Server
-from distlog.client.responses import merged, normalized_address
+from distlog.client.responses import merged
 from distlog.client.transport import routing
 from distlog.client.transport.attempts import PAUSE_FACTOR_MAX, RetryPauses, read_error, write_error
 from distlog.client.transport.member_name import MemberName
@@ -323,21 +323,14 @@ async def test_error_names_source_of_learned_address() -> None:
         pass
     # Nobody listens there any more.
     async with FakeCluster(node_count=2) as cluster:
-        typed = cluster.addresses[0]
-        cluster.nodes[0].relays = False
+        typed = cluster.addresses[1]
+        cluster.nodes[1].relays = False
         cluster.nodes[0].address = elsewhere
         async with Client(typed, retry_pause_s=0.01, timeout_s=0.3) as client:
             with pytest.raises(Unreachable) as caught:
                 await client.produce(b"a")
     told = f"{elsewhere}, the --advertise address of n1 according to {typed}"
     assert told in str(caught.value)
-    assert "upgrade the cluster" in str(caught.value)
-
-
-def test_unbracketed_ipv6_of_old_node_is_parsed() -> None:
-    assert normalized_address("::1:8400") == "[::1]:8400"
-    assert normalized_address("[::1]:8400") == "[::1]:8400"
-    assert normalized_address("n1") == ""
 
 
 def test_empty_address_list_is_refused() -> None:

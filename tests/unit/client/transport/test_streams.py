@@ -99,7 +99,7 @@ class BundlingCall(FakeCall):
 
     async def begin_calls(self) -> list[asyncio.Task[Any]]:
         stream = stream_of(self)
-        self.answer(takes_bundles=True)
+        self.answer(takes_bundles=True, bundle_size_max=64 << 10)
         await stream.call(b"", 20)
         return [
             asyncio.create_task(stream.call(b"", 20, is_alone=False)) for _ in range(CALL_COUNT)
