@@ -6,9 +6,6 @@ Backups may run beside each other.  The lease of a killed command expires.
 
 A restore writes a backup's lease, because the prunes of all versions know that kind.  A restore
 never gives way.
-
-Versions before 0.5.0 do not see incomplete backups, so their prunes would delete the objects of
-such a backup.  The *guard* stops these prunes: it looks like the lease of a backup that never ends.
 """
 
 from __future__ import annotations
@@ -66,8 +63,8 @@ class Lease:
         self._now = now
         self._prefix = f"{LEASES}{cluster_id}-"
         self._key = f"{self._prefix}{kind}-{secrets.token_hex(8)}"
+        # Versions up to 0.10.0 leave this lease, which never expires.  It holds nothing back.
         self._guard_key = f"{self._prefix}{BACKUP}-{'f' * 16}"
-        self._has_seen_guard = False
         self._renewed_at = now()
         self._is_writing = False
 
@@ -116,15 +113,6 @@ class Lease:
                 ended.set()
                 renewer.join(RELEASE_S)
                 self._release(within_s=RELEASE_S)
-
-    def set_guard(self) -> None:
-        """Keep earlier versions from pruning.  Call this before writing an incomplete manifest."""
-        self._store.put(self._guard_key, [b"9" * DIGIT_COUNT])
-
-    def remove_guard(self) -> None:
-        """Let earlier versions prune again.  Only the holder of a prune's lease may call this."""
-        if self._has_seen_guard:
-            self._store.delete(self._guard_key)
 
     def renew(self) -> None:
         """Renew the lease if that is due.  Raises ObjectStoreFailed if it may have expired."""
@@ -183,11 +171,8 @@ class Lease:
         """
         pattern = re.compile(rf"{self._prefix}({BACKUP}|{PRUNE})-[0-9a-f]{{16}}")
         for key, _ in list(self._store.list(LEASES)):
-            if key == self._guard_key:
-                self._has_seen_guard = True
-                continue
             found = pattern.fullmatch(key)
-            if found and key != self._key:
+            if found and key not in (self._key, self._guard_key):
                 self._give_way_to(key, kind=found[1])
 
     def _give_way_to(self, key: str, kind: str) -> None:

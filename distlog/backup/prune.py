@@ -83,9 +83,7 @@ def prune(
                 elif not is_dry_run:
                     lease.give_way()
                 delete = _nothing if is_dry_run else repository.store.delete
-                kept = _prune_cluster(repository, cluster, keep, pruned, renew, delete)
-                if not is_dry_run and all(map(is_complete, kept)):
-                    lease.remove_guard()
+                _prune_cluster(repository, cluster, keep, pruned, renew, delete)
         except Busy:
             pruned.postponed.append(cluster)
         except LeaseRefused as error:
@@ -102,8 +100,8 @@ def _prune_cluster(
     pruned: Pruned,
     renew: Callable[[], None],
     delete: Callable[[str], None],
-) -> list[str]:
-    """Prune the backups of one cluster, and return the names of the backups that stay."""
+) -> None:
+    """Prune the backups of one cluster."""
     found = repository.manifests(cluster_id)
     sizes = repository.sizes(cluster_id)
     names = list(found)
@@ -114,7 +112,7 @@ def _prune_cluster(
     kept = [name for name in names if name in newest]
     if keep and not names:
         # Any objects belong to an unfinished first backup, or their manifests cannot be listed.
-        return []
+        return
     needed: set[str] = set()
     for name in kept:
         renew()
@@ -145,7 +143,6 @@ def _prune_cluster(
                 pruned.object_count += 1
                 pruned.freed_size += size
     deletions.check()
-    return kept
 
 
 def _last_copies(backups: Iterable[Manifest | ObjectStoreFailed]) -> set[str]:

@@ -262,8 +262,6 @@ class Upload:
             destination = _Destination(cluster_id, sizes, earlier, stay_alive)
             saved = self._write_shards(shards, destination, repaired)
             manifest = self._manifest(cluster_id, shards[0], saved)
-            if not is_complete(manifest.name):
-                lease.set_guard()
             self._write_manifest(lease, manifest)
         if is_complete(manifest.name):
             for stream in streams:

@@ -63,8 +63,7 @@ class BrokerSettings(Struct, frozen=True):
     # Ascending, from 0.
     priority_steps: tuple[int, ...] = PRIORITY_STEPS
     reverse_priorities: bool = False
-    # None: only under a prefix that has never had workers of 0.5.0.
-    extra_topics: bool | None = None
+    extra_topics: bool = True
 
 
 class Open(Struct, frozen=True):

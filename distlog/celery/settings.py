@@ -96,7 +96,7 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
         topic_configs=tuple(options.topic_configs.items()),
         priority_steps=steps_in(options.priority_steps) or PRIORITY_STEPS,
         reverse_priorities=options.reverse_priorities,
-        extra_topics=options.extra_topics,
+        extra_topics=options.extra_topics is not False,
     )
     connect_timeouts = [options.socket_connect_timeout]
     if connection.connect_timeout != DEFAULT_CONNECT_TIMEOUT_S:

@@ -16,8 +16,6 @@ DEFAULT_PARTS = {
     "docs/reference": "Reference",
     "docs/change": "Contribute",
 }
-# These pages only keep the links of released versions alive.
-FORWARDING_PAGES = {"docs/operate/quota-and-queue-reference.md"}
 ITEM = re.compile(r"^( *)- \[([^\]]+)\]\(([^)#]+)\)", re.M)
 
 
@@ -46,7 +44,7 @@ def navigation(root: Path) -> dict[str, list[Entry]]:
     for directory, caption in DEFAULT_PARTS.items():
         for page in sorted((root / directory).glob("*.md")):
             path = f"{directory}/{page.name}"
-            if path not in listed and path not in FORWARDING_PAGES:
+            if path not in listed:
                 parts[caption].append(Entry(path))
     return parts
 

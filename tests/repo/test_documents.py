@@ -173,7 +173,7 @@ def test_references_from_other_files_resolve() -> None:
 
 def test_links_of_released_versions_resolve() -> None:
     released = REFERENCE.findall(Path(__file__).with_name("released_links.txt").read_text("utf-8"))
-    assert ("docs/alerts.md", "distlognodedown") in released
+    assert ("docs/operate/alerts.md", "distlognodedown") in released
     assert broken_references(released) == []
 
 

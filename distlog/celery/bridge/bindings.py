@@ -7,7 +7,7 @@ Each key is a JSON list:
     ["binding", EXCHANGE, PATTERN, QUEUE]
     ["private", EXCHANGE]                   a private queue was once bound to the exchange
     ["topic", QUEUE, SUFFIX]                the queue has an extra topic (extra_topics.py)
-    ["extra topics"]                        the prefix has never had workers of 0.5.0
+    ["extra topics"]                        only senders of 0.10.0 read it
 
 Private queues have no rows of their own, because a crash would leave those behind.
 """
@@ -70,10 +70,6 @@ class Bindings:
         match row:
             case ("topic", queue, _) if change.value is not None:
                 self.growths.notify(queue)
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._table
 
     async def refresh(self) -> None:
         """Read the latest rows, and restore this program's rows if the topic has lost them."""

@@ -15,7 +15,7 @@ from distlog.celery.bridge.private_queues import PrivateQueue, PrivateQueues
 from distlog.celery.bridge.revocations import Revocations
 from distlog.celery.bridge.sends import Sends, Writes
 from distlog.celery.bridge.task_queues import TaskQueue
-from distlog.celery.bridge.topics import FOREVER, ensure_topic, is_missing, try_correction
+from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
 from distlog.client import Client
 from distlog.errors import DistlogError, InvalidRequest, NotAuthorized, TopicNotFound
 
@@ -67,17 +67,9 @@ class Broker:
         if not is_first:
             # After a refused login, lookups fail until the table has read again.
             await self.bindings.refresh()
-        await self._mark_new_prefix()
-
-    async def _mark_new_prefix(self) -> None:
-        """Allow extra topics under a prefix that no program has used yet.
-
-        A worker of 0.5.0 leaves rows, and also the topic of the revocations.
-        """
-        is_new = self.bindings.is_empty and await is_missing(self.client, self.revocations.topic)
-        if is_new or self.bindings.has(EXTRA_TOPICS):
-            with contextlib.suppress(NotAuthorized):
-                await self.bindings.add(EXTRA_TOPICS)
+        # Senders of 0.10.0 use extra topics only under a prefix with this row.
+        with contextlib.suppress(NotAuthorized):
+            await self.bindings.add(EXTRA_TOPICS)
 
     def _note_growth(self, queue: str) -> None:
         if queue in self._task_queues:

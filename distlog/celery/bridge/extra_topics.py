@@ -8,8 +8,6 @@ their own, which the same queue of distlog reads:
     PREFIX.queue-p9.NAME         the step 9
     PREFIX.queue-days.NAME       delays beyond a day
     PREFIX.queue-p9-hours.NAME   both
-
-Workers of 0.5.0 read only the first topic.
 """
 
 from __future__ import annotations

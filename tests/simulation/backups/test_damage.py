@@ -39,7 +39,6 @@ from tests.simulation.object_store.tiered import SETTINGS, keys
 from tests.simulation.short_journals import LIMITS
 from tests.support import stories
 from tests.support.faulty_store import TIERED, FaultyStore
-from tests.support.released import RELEASES
 from tests.support.single_fault import SingleFault
 from tests.support.stores import store_at
 from tests.support.stories import wait_for_leader
@@ -393,20 +392,3 @@ def test_incomplete_backups_displace_only_each_other(damaged, tmp_path):
     assert prune(repository, 1, now=time.time).removed == [complete.name, newer.name]
     back_up(fresh := Repository(FaultyStore()), repaired)
     assert objects_of(repository.store) == objects_of(fresh.store)
-
-
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
-def test_released_prune_harms_neither_kind_of_backup(damaged, version, tmp_path):
-    find = RELEASES[version].find
-    repository = Repository(store_at(str(tmp_path)))
-    released = find("Repository")(find("DirectoryStore")(find("RealDisk")(), str(tmp_path)))
-    complete, _ = (back_up(repository, each) for each in damaged[:2])
-    before = objects_of(repository.store)
-    # A day later, all real leases have expired.
-    find("prune")(released, 1, now=lambda: time.time() + 86_400)
-    assert objects_of(repository.store) == before
-    assert released.choose(None).name == complete.name
-    # Without incomplete backups, it works again.
-    back_up(repository, damaged[2])
-    prune(repository, 1, now=time.time)
-    assert find("prune")(released, 1, now=time.time).postponed == []

@@ -5,8 +5,6 @@ import asyncio
 import msgspec
 import pytest
 
-from distlog.celery.bridge.bindings import EXTRA_TOPICS
-from distlog.celery.once import warn_once
 from distlog.celery.protocol import Action, DeleteQueue, Purge, Revoke
 from tests.simulation.celery.programs import SETTINGS, Program
 from tests.support.running import run_by
@@ -149,23 +147,3 @@ async def test_lost_bindings_strand_no_task(cluster):
         await program.client.delete_topic("app.bindings")
         worker = await program.worker("q", prefetch_count=1)
         assert await worker.work(1) == ["9"]
-
-
-@pytest.mark.parametrize("loses_all_rows", [False, True])
-@run_by(simulated, ONE)
-async def test_old_prefix_needs_the_option(cluster, *, loses_all_rows, caplog):
-    warn_once.cache_clear()
-    async with Program(cluster) as program:
-        await program.worker("q", prefetch_count=1)
-    async with Program(cluster) as program:
-        if loses_all_rows:
-            await program.client.delete_topic("app.bindings")
-        else:
-            await program.client.produce(
-                "app.bindings", None, key=b'["%s"]' % EXTRA_TOPICS.encode()
-            )
-        await send_each(await program.connect("q"), [9, 9])
-        assert await topics_of(program) == {QUEUE}
-        assert caplog.text.count("extra_topics=True") == 1
-        await send_each(await program.connect("q", settings=settings(extra_topics=True)), [9])
-        assert await topics_of(program) == {QUEUE, "app.queue-p9.q"}

@@ -15,7 +15,6 @@ from distlog.errors import Unreachable
 from tests.simulation.backups.instants import Replay, ignore, objects_of
 from tests.simulation.shards.backups import instants_of
 from tests.simulation.shards.python_clients import any_client
-from tests.support.released import RELEASES
 from tests.support.simulated_shards import sharded
 from tests.support.stores import store_at
 
@@ -149,18 +148,6 @@ def test_restore_takes_one_shard_and_names_the_others(instants, backups):
 def test_restore_spares_the_running_shards(instants, backups):
     backups.take(instants[1])
     assert "`distlog shard replace 1`" in backups.restore(0, "--shard", "1")
-
-
-@pytest.mark.parametrize("down", [None, 0])
-def test_released_prune_deletes_nothing(instants, backups, down):
-    backups.take(instants[0])
-    backups.take(instants[1], down)
-    before = objects_of(backups.repository.store)
-    release = RELEASES["0.4.0"]
-    repository = release.find("Repository")(backups.repository.store)
-    pruned = release.find("prune")(repository, 1, now=lambda: 0)
-    assert pruned.problems or pruned.postponed
-    assert objects_of(backups.repository.store) == before
 
 
 def test_removed_shard_is_not_absent(instants, backups):

@@ -572,16 +572,6 @@ def test_each_shard_discovers_itself_and_only_shard_0_gets_http() -> None:
         assert ("console" in [each["name"] for each in container["ports"]]) == (number == 0)
 
 
-def test_upgrade_keeps_old_pods_in_the_clients_service() -> None:
-    case = UPGRADE_CASES[0]
-    (service,) = [
-        each for each in of_kind(case, "Service") if each["metadata"]["name"] == "distlog"
-    ]
-    assert service["spec"]["selector"] == stateful_set(TAKEN[0])["spec"]["selector"]["matchLabels"]
-    assert "upgrade once more" in notes_of(case)
-    assert "upgrade once more" not in notes_of(SHARDS_CASE)
-
-
 def test_immutable_fields_are_those_of_released_charts() -> None:
     for name, nodes in zip(
         ("distlog", "distlog-s1"), of_kind(PLACED_CASE, "StatefulSet"), strict=True

@@ -18,17 +18,6 @@
 {{- end -}}
 
 {{/*
-"true" while a release of several shards has pods from before 0.6.0.  These lack the label of all nodes, so a Service that selected it would
-have no pod.  A rolling update replaces pod 0 last.
-*/}}
-{{- define "distlog.hasUnlabelledPods" -}}
-{{- if gt (int .Values.shards) 1 -}}
-{{- $pod := include "distlog.live" (list "Pod" (printf "%s-0" (include "distlog.name" .)) .) | fromJson -}}
-{{- if and $pod (not (dig "metadata" "labels" "distlog/cluster" "" $pod)) }}true{{ end -}}
-{{- end -}}
-{{- end -}}
-
-{{/*
 Changes a label selector that names the pods of shard 0, so that it names those of this shard: include "distlog.retarget" (list SELECTOR .).
 A selector for another release stays as it is.
 */}}

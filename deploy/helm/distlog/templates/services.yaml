@@ -37,7 +37,7 @@ metadata:
     app.kubernetes.io/component: client
 spec:
   selector:
-    {{- if or (eq (int .Values.shards) 1) (include "distlog.hasUnlabelledPods" .) }}
+    {{- if eq (int .Values.shards) 1 }}
     {{- include "distlog.selector" . | nindent 4 }}
     {{- else }}
     # The nodes of all shards, so that clients can connect while shard 0 is down.

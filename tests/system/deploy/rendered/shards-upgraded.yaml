@@ -85,8 +85,8 @@ metadata:
     app.kubernetes.io/component: client
 spec:
   selector:
-    app.kubernetes.io/name: distlog
-    app.kubernetes.io/instance: distlog
+    # The nodes of all shards, so that clients can connect while shard 0 is down.
+    distlog/cluster: distlog
   ports:
     - name: grpc
       port: 8400
@@ -475,6 +475,5 @@ notes: |
   
   Clients in the cluster connect to distlog.default.svc:8400, and Kafka clients to port 9092 there.
   Shard 1 is statefulset/distlog-s1.
-  When the pods of all shards are replaced, upgrade once more with --reuse-values.  Until then, the service for clients reaches only shard 0.
   For the console, forward port 8405 of distlog-0 with `kubectl port-forward`.
   Nothing is encrypted, and every pod that reaches the ports may do everything.
