@@ -32,7 +32,7 @@ async def latency_ms(client: distlog.Client, seconds: float) -> float:
 
 async def small_per_s(client: distlog.Client, seconds: float) -> float:
     await client.create_topic("small", exist_ok=True)
-    async with await client.open_producer("small") as producer:
+    async with client.producer("small") as producer:
         began_at = time.perf_counter()
         await producer.produce_many(CHUNK)
         while time.perf_counter() < began_at + seconds:
@@ -42,7 +42,7 @@ async def small_per_s(client: distlog.Client, seconds: float) -> float:
 
 
 async def large_mb_s(client: distlog.Client, seconds: float) -> float:
-    async with await client.open_producer() as producer:
+    async with client.producer() as producer:
         began_at = time.perf_counter()
         await producer.produce_batch(LARGE_BATCH)
         while time.perf_counter() < began_at + seconds:

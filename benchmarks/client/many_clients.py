@@ -42,7 +42,7 @@ Load = Callable[[BenchCluster, int, float], Sequence[int]]
 
 def write_grpc(cluster: BenchCluster, count: int, seconds: float) -> Sequence[int]:
     async def write() -> int:
-        async with cluster.client() as client, await client.open_producer() as producer:
+        async with cluster.client() as client, client.producer() as producer:
             await producer.produce_many(CHUNK)
             while time.monotonic() < ends_at:
                 await producer.produce_many(CHUNK)
@@ -149,7 +149,7 @@ def replay(bench: Bench) -> list[Figure]:
 
 async def _fill(topic: str, batch: list[bytes], batch_count: int, client: Client) -> None:
     async def fill(partition: int) -> None:
-        async with await client.open_producer(topic, partition=partition) as producer:
+        async with client.producer(topic, partition=partition) as producer:
             for _ in range(batch_count):
                 await producer.produce_many(batch)
                 await producer.flush()

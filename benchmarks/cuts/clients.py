@@ -220,7 +220,7 @@ def kafka_python_member(job: Job) -> None:
 
 
 async def distlog_producer(job: Job) -> None:
-    async with Client(job.addresses) as client, await client.open_producer(job.topic) as producer:
+    async with Client(job.addresses) as client, client.producer(job.topic) as producer:
         while True:
             for partition in range(job.partition_count):
                 future = await producer.produce(VALUE, partition=partition)

@@ -236,7 +236,7 @@ class BenchCluster:
 async def fill(client: Client, size: int, record_size: int = 1024) -> None:
     """Append `size` bytes of records to the default topic."""
     records = [os.urandom(record_size)] * ((1 << 20) // record_size)
-    async with await client.open_producer() as producer:
+    async with client.producer() as producer:
         for _ in range(size >> 20):
             await producer.produce_many(records)
 

@@ -129,7 +129,7 @@ async def fill(topic: str, count: int, client: Client, **options: Any) -> None:
     """Create a topic with records of 20 B."""
     await client.create_topic(topic)
     records = [b"order %14d" % each for each in range(min(count, BATCH_COUNT))]
-    async with await client.open_producer(topic=topic, **options) as producer:
+    async with client.producer(topic=topic, **options) as producer:
         for _ in range(count // len(records)):
             await producer.produce_many(records)
 
@@ -237,7 +237,7 @@ def order(number: int) -> bytes:
 async def fill_natively(count: int, partition_count: int, client: Client) -> None:
     await client.create_topic("native", partition_count=partition_count)
     size = min(BATCH_COUNT, count // partition_count)
-    async with await client.open_producer(topic="native") as producer:
+    async with client.producer(topic="native") as producer:
         for first in range(0, count, size * partition_count):
             values = list(map(order, range(first, first + size)))
             await asyncio.gather(

@@ -162,7 +162,7 @@ def backlog(bench: Bench, cluster: BenchCluster) -> Runs:
 
 def _checkpoints(bench: Bench, cluster: BenchCluster, count: int, records: list[bytes]) -> Runs:
     async def write_to_all(client: Client) -> None:
-        async with await client.open_producer("written") as producer:
+        async with client.producer("written") as producer:
             for partition, record in itertools.product(range(count), records):
                 await producer.produce(record, partition=partition)
 
@@ -237,7 +237,7 @@ def _large_topics(bench: Bench, cluster: BenchCluster, count: int) -> list[str]:
     async def write(client: Client) -> None:
         for topic in topics:
             await client.create_topic(topic, segment_size_max=segment_mib * MIB)
-            async with await client.open_producer(topic) as producer:
+            async with client.producer(topic) as producer:
                 for _ in range(_sealed_count(bench) * segment_mib + 1):
                     await producer.produce_many([LARGE_RECORD] * (MIB // len(LARGE_RECORD)))
 

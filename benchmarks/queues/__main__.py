@@ -266,7 +266,7 @@ def _lateness_ms(
     epoch_s = time.time() - time.monotonic()
 
     async def write_all(client: Client) -> None:
-        async with await client.open_producer(crew.name) as producer:
+        async with client.producer(crew.name) as producer:
             for due_at in times:
                 await producer.produce(job(due_at), deliver_at_ms=int(1000 * (epoch_s + due_at)))
 
@@ -287,7 +287,7 @@ def _failover_s(cluster: BenchCluster, crew: Crew) -> float:
     cluster.kill(leader)
 
     async def write(client: Client) -> None:
-        async with await client.open_producer(crew.name) as producer:
+        async with client.producer(crew.name) as producer:
             await producer.produce(job(killed_at))
 
     cluster.call(write)

@@ -55,7 +55,7 @@ async def new_topic(client: Client, partition_count: int = 1) -> str:
 
 
 async def write(client: Client, topic: str, keys: Iterable[bytes]) -> None:
-    async with await client.open_producer(topic) as producer:
+    async with client.producer(topic) as producer:
         for key in keys:
             await producer.produce(VALUE, key=key)
 
@@ -155,7 +155,7 @@ async def other_rate(topic: str, job_count: int, client: Client) -> float:
 
 
 async def reach_new_job(topic: str, client: Client) -> None:
-    async with await client.open_producer(topic) as producer:
+    async with client.producer(topic) as producer:
         await producer.produce(VALUE, key=b"other")
     async with client.queue(topic, group=topic) as jobs:
         await (await anext(jobs)).accept()
@@ -220,7 +220,7 @@ def blocked(bench: Bench) -> list[Figure]:
 
 async def delay_many(topic: str, delayed_count: int, client: Client) -> None:
     """Write delayed jobs, let the leader read them, and retry one job behind them."""
-    async with await client.open_producer(topic) as producer:
+    async with client.producer(topic) as producer:
         for number in range(delayed_count):
             await producer.produce(VALUE, delay_s=WEEK_S + number % 1000)
         await producer.produce(VALUE)

@@ -48,7 +48,7 @@ class DistlogQueue:
             if len(values) == 1:
                 await client.produce(values[0], topic=name)
             else:
-                async with await client.open_producer(name) as producer:
+                async with client.producer(name) as producer:
                     for value in values:
                         await producer.produce(value)
 

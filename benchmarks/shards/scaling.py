@@ -225,7 +225,7 @@ def storage(bench: Bench) -> list[Figure]:
 
     async def growth(cluster: ShardedCluster, topic: str, client: Client) -> list[int]:
         before = cluster.stored_sizes()
-        async with await client.open_producer(topic) as producer:
+        async with client.producer(topic) as producer:
             for number in range(record_count):
                 await producer.produce(record, key=b"%d" % number)
 

@@ -168,7 +168,7 @@ def _own_flood(cluster: BenchCluster, topic: str, keys: Sequence[bytes]) -> floa
     """As `_kafka_flood`."""
 
     async def flood(client: Client) -> float:
-        async with await client.open_producer(topic) as producer:
+        async with client.producer(topic) as producer:
             began_at = time.monotonic()
             for key in keys:
                 await producer.produce(VALUE, key=key)

@@ -103,7 +103,7 @@ class Nodes:
 
     async def _write(self, client: Client) -> None:
         for topic, count in self._counts.items():
-            async with await client.open_producer(topic) as producer:
+            async with client.producer(topic) as producer:
                 for partition in range(count):
                     await producer.produce(bytes(100), partition=partition)
         self._record_count += 1

@@ -134,7 +134,7 @@ def value_at(offset: int) -> bytes:
 
 async def write(client: Client, offsets: range) -> None:
     step = MIB // RECORD_SIZE
-    async with await client.open_producer(TOPIC) as producer:
+    async with client.producer(TOPIC) as producer:
         for first in offsets[::step]:
             await producer.produce_many([value_at(each) for each in range(first, first + step)])
 

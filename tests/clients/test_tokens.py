@@ -199,7 +199,7 @@ def with_distlog(run: Run, topic: str) -> int:
         async with Client(run.cluster.addresses, credentials=credentials, token=token) as client:
 
             async def write() -> None:
-                async with await client.open_producer(topic) as producer:
+                async with client.producer(topic) as producer:
                     while not await asyncio.to_thread(run.is_over.wait, STEP_S):
                         for _ in range(STEP_COUNT - 1):
                             await producer.produce(b"%d" % next(numbers))

@@ -29,7 +29,7 @@ BATCH = [bytes(100)] * 20
 
 async def write(client: Client) -> None:
     end_s = time.monotonic() + TRAFFIC_S
-    async with await client.open_producer(TOPIC) as producer:
+    async with client.producer(TOPIC) as producer:
         while time.monotonic() < end_s:
             await producer.produce_batch(BATCH)
 

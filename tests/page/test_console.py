@@ -29,7 +29,7 @@ GROUP = f"a/b?{HTML}"
 
 
 async def write(client, topic: str, partition: int, values: list[str]) -> None:
-    async with await client.open_producer(topic) as producer:
+    async with client.producer(topic) as producer:
         await producer.produce_batch([each.encode() for each in values], partition=partition)
 
 

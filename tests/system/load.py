@@ -86,7 +86,7 @@ class Load:
         return client
 
     async def _open_producer(self) -> Producer:
-        return await self._client().open_producer(
+        return await self._client().producer(
             delivery_timeout_s=DELIVERY_TIMEOUT_S,
             answer_timeout_s=RESPONSE_TIMEOUT_S,
             batch_record_count=BATCH_RECORD_COUNT,

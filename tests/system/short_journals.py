@@ -22,7 +22,7 @@ async def load(cluster: ProcessCluster, size: int, topic: str = "") -> None:
     """Append distinct records of about this total size."""
     random = Random(size)
     async with Client(cluster.addresses, random=Random()) as client:
-        producer = await client.open_producer(topic)
+        producer = await client.producer(topic)
         async with producer:
             for _ in range(0, size, RECORD_SIZE):
                 await producer.produce(random.randbytes(RECORD_SIZE))

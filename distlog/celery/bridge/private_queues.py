@@ -230,7 +230,7 @@ class PrivateQueues:
             if self._events is None or self._events.failure is not None:
                 await self._close_events()
                 await self._ensure_topic("topic")
-                self._events = await self._client.open_producer(self._topics["topic"], partition=0)
+                self._events = await self._client.producer(self._topics["topic"], partition=0)
         await self._events.produce(request.value, key=_key(request))
 
     async def _ensure_topic(self, kind: str) -> None:

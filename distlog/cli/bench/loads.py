@@ -117,7 +117,7 @@ async def opened(client: Client, load: Load) -> AsyncIterator[Producer]:
 
     Raises the error that stopped the producer.
     """
-    producer = await client.open_producer(
+    producer = await client.producer(
         load.topic,
         delivery_timeout_s=load.timeout_s,
         linger_s=load.linger_s,

@@ -368,7 +368,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
             summary.error = advice_without_count(counted_as(namespace))
             await produce_at_expected_offset(client, file, namespace, summary)
             return
-        producer = await client.open_producer(
+        producer = await client.producer(
             namespace.topic, partition=namespace.partition, delivery_timeout_s=namespace.timeout
         )
         producer.pipeline.stops_at_large_record = True

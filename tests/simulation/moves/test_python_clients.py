@@ -51,7 +51,8 @@ def losing_responses(is_lost):
 
 async def writer(client, way):
     """Return a function that writes one value to the topic t."""
-    producer = await client.open_producer("t")
+    # Released clients lack `producer`.
+    producer = await (getattr(client, "open_producer", None) or client.producer)("t")
     offsets = count()
 
     async def write(value):

@@ -81,8 +81,8 @@ async def test_python_clients_go_on(shards, *, target, idle_s, stops, version):
         single = await own_client()
         transacting = await own_client()
         reader = await own_client()
-        producer = await (await own_client()).open_producer("t")
-        unused_producer = await (await own_client()).open_producer("t")
+        producer = await (await own_client()).producer("t")
+        unused_producer = await (await own_client()).producer("t")
         consumer = await enter((await own_client()).consume("t"))
         group = await enter((await own_client()).consume("t", group="g"))
         jobs = await enter((await own_client()).queue("t", group="q"))
@@ -101,7 +101,7 @@ async def test_python_clients_go_on(shards, *, target, idle_s, stops, version):
 async def test_idle_client_follows_a_reused_number(shards, *, owner, keeps_address):
     async with any_client(shards, 1) as writer, any_client(shards, 1) as reader:
         await writer.create_topic("t", shards=1)
-        producer = await writer.open_producer("t")
+        producer = await writer.producer("t")
         await (await producer.produce(b"before"))
         assert await values_in(reader) == [b"before"]
         for client in writer, reader:
@@ -179,7 +179,7 @@ async def test_kafka_producer_goes_on(shards, *, target, version):
 async def test_restarted_controller_admits_producers(shards):
     async with any_client(shards, 0) as client:
         await client.create_topic("t", shards=1)
-        producer = await client.open_producer("t")
+        producer = await client.producer("t")
         await retire(shards, 0)
         await shards[0].stop_all()
         await shards[0].restart_all()

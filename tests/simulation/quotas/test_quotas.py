@@ -368,7 +368,7 @@ async def test_producer_keeps_order_at_the_rate(node: Node, client: Client) -> N
     await client.set_quota(subject="*", producer_byte_rate=RATE)
     values = [b"%05d" % number * 400 for number in range(300)]
     began_s = now()
-    async with await client.open_producer() as producer:
+    async with client.producer() as producer:
         await (await producer.produce(b"first"))
         for value in values:
             await producer.produce(value)
@@ -384,7 +384,7 @@ async def test_producers_that_share_a_quota_wait_from_their_first_batch(
     node: Node, client: Client
 ) -> None:
     async def produce() -> None:
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             for _ in range(50):
                 await producer.produce(bytes(2000))
 
@@ -400,7 +400,7 @@ async def test_producer_that_outruns_its_quota_names_it(cluster: SimulatedCluste
     await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.set_quota(subject="*", producer_byte_rate=10)
-        producer = await client.open_producer(delivery_timeout_s=20)
+        producer = await client.producer(delivery_timeout_s=20)
         await (await producer.produce(bytes(RATE)))
         began_s = now()
         with pytest.raises(OutcomeUnknown, match="a quota has held the records back for 20 s"):
@@ -448,7 +448,7 @@ async def test_throttled_producer_outlives_its_leader(cluster: SimulatedCluster)
         await client.set_quota(subject="*", producer_byte_rate=RATE)
         began_s = now()
         cluster.loop.call_later(5, cluster.leader().crash)
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             await (await producer.produce(b"first"))
             for value in values:
                 await producer.produce(value)

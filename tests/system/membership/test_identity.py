@@ -65,7 +65,7 @@ async def acknowledge_without_n3(cluster: ProcessCluster) -> None:
     await cluster.leader()
     await cluster.terminate("n3")
     await cluster.leader()
-    async with Client(cluster.addresses) as client, await client.open_producer() as producer:
+    async with Client(cluster.addresses) as client, client.producer() as producer:
         for record in RECORDS:
             await producer.produce(record)
     cluster.kill("n1", "n2")

@@ -179,7 +179,7 @@ async def test_every_panel_of_the_dashboard_has_data(
         await client.reset_queue("jobs", "earliest", topic="default")
 
         async def write_and_read() -> None:
-            producer = await client.open_producer()
+            producer = await client.producer()
             while not is_over:
                 await (await producer.produce(b"x" * 1000))
                 await client.read(await client.produce(b"x" * 1000))

@@ -63,7 +63,7 @@ async def test_dashboard_and_alerts_cover_both_shards(make_cluster, tmp_path):
         prometheus.start(RULES.read_text("utf-8"))
         stack.callback(prometheus.stop)
         await asyncio.to_thread(fill)
-        async with Client(cluster.addresses) as client, await client.open_producer() as producer:
+        async with Client(cluster.addresses) as client, client.producer() as producer:
             await until(is_complete, "each panel has data", timeout_s=60)
         assert ({"topic": "t"}, 10) in await panel("High watermarks A")
         assert ({"kind": "voter"}, 4) in await panel("Members A")

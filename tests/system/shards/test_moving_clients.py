@@ -51,7 +51,7 @@ async def main(address, topic):
 
     async with distlog.Client(address) as client, asyncio.TaskGroup() as tasks:
         await client.create_topic(topic, shards=0)
-        producer = await client.open_producer(topic)
+        producer = await client.producer(topic)
         writers = [tasks.create_task(repeat(each)) for each in (pipelined, single, atomic)]
         tasks.create_task(follow())
         tasks.create_task(follow(group=topic))

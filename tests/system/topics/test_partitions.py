@@ -50,7 +50,7 @@ async def test_partitions_stay_exact_across_leader_kill(make_cluster: MakeCluste
     create = ("topic", "create", "orders", "--partitions", str(PARTITION_COUNT), *server)
     await told(*create)
     async with Client(cluster.addresses) as client:
-        async with await client.open_producer("orders") as producer:
+        async with client.producer("orders") as producer:
             await check_rounds(cluster, client, producer)
             await told("topic", "delete", "orders", "--yes", *server)
             await told(*create)

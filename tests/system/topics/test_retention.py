@@ -83,7 +83,7 @@ async def produce_in_small_batches(cluster: ProcessCluster) -> None:
     Concurrent batches would be merged.
     """
     async with Client(cluster.addresses) as client:
-        producer = await client.open_producer("lines", batch_record_count=100)
+        producer = await client.producer("lines", batch_record_count=100)
         async with producer:
             for first in range(0, len(LINES), 100):
                 for line in LINES[first : first + 100]:

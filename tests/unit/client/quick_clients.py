@@ -24,7 +24,7 @@ def client_of(cluster: FakeCluster, *, seed: int = 1, timeout_s: float = LONG_TI
 async def open_producer(
     client: Client, *, delivery_timeout_s: float = LONG_TIMEOUT_S, **options: Any
 ) -> Producer:
-    return await client.open_producer(
+    return await client.producer(
         delivery_timeout_s=delivery_timeout_s, answer_timeout_s=RESPONSE_TIMEOUT_S, **options
     )
 

@@ -22,8 +22,8 @@ async def test_client_survives_and_producer_stops() -> None:
         FakeCluster(node_count=1) as cluster,
         Client(cluster.addresses, retry_pause_s=0.001) as client,
     ):
-        idle = await client.open_producer()
-        busy = await client.open_producer()
+        idle = await client.producer()
+        busy = await client.producer()
         follower = client.consume()
         await client.produce(b"a")
         assert (await anext(follower)).value == b"a"
@@ -43,7 +43,7 @@ async def test_client_survives_and_producer_stops() -> None:
 
 async def test_new_producer_writes_what_it_holds() -> None:
     async with FakeCluster(node_count=1) as cluster, Client(cluster.addresses) as client:
-        producer = await client.open_producer()
+        producer = await client.producer()
         offset = producer.produce_nowait(b"a")
         cancel_tasks_of("distlog/client")
         assert await offset == 0

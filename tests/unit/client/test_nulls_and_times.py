@@ -83,7 +83,7 @@ async def test_concurrent_calls_keep_their_own_nulls_and_times(tmp_path: Path) -
         assert [seen(await log.read(each)) for each in await asyncio.gather(*calls)] == WRITTEN
 
         await log.create_topic("changes")
-        async with await log.open_producer("changes") as producer:
+        async with await log.producer("changes") as producer:
             for value in [None, b"v"] * 100:
                 producer.produce_nowait(value, key=b"k")
         async with log.consume("changes", end="latest") as records:
@@ -91,7 +91,7 @@ async def test_concurrent_calls_keep_their_own_nulls_and_times(tmp_path: Path) -
         assert [value is NULL for value in batch.values()] == [True, False] * 100
 
         await log.create_topic("small", record_size_max=1000)
-        producer = await log.open_producer("small")
+        producer = await log.producer("small")
         with pytest.raises(RecordTooLarge):
             await producer.produce_batch([NewRecord(None, b"k"), bytes(2000)])
         with pytest.raises(InvalidRequest, match="ahead of the leader's clock"):
@@ -101,7 +101,7 @@ async def test_concurrent_calls_keep_their_own_nulls_and_times(tmp_path: Path) -
 
 async def test_wrong_times_and_keyless_none_are_refused() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             with pytest.raises(TypeError, match="a tombstone needs a key"):
                 await producer.produce(None)
             with pytest.raises(TypeError, match="timestamp_ms must be a whole number"):

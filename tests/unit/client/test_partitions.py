@@ -66,7 +66,7 @@ def test_partitions_are_exact_under_any_faults(
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
             cluster.set_faults(faults)
-            opened = await client.open_producer(
+            opened = await client.producer(
                 "orders", answer_timeout_s=RESPONSE_TIMEOUT_S, batch_record_count=batch_record_count
             )
             async with opened as producer:
@@ -93,7 +93,7 @@ def test_partitions_are_exact_under_any_faults(
 async def test_keyless_records_are_spread_in_batches() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=PARTITION_COUNT)
-        async with await client.open_producer("orders", batch_record_count=10) as producer:
+        async with client.producer("orders", batch_record_count=10) as producer:
             await producer.produce_many(numbered(100))
             await (await producer.produce_batch([b"a", b"b"]))
         partitions = cluster.topics["orders"].partitions
@@ -109,7 +109,7 @@ async def test_few_keyless_records_reach_all_partitions() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         for topic in "many", "concurrent", "first", "second":
             await client.create_topic(topic, partition_count=8)
-        async with await client.open_producer("many") as producer:
+        async with client.producer("many") as producer:
             await producer.produce_many(numbered(16))
         await asyncio.gather(*(client.produce("concurrent", each) for each in numbered(16)))
         for value in numbered(16):
@@ -133,7 +133,7 @@ async def test_full_batches_are_spread_too() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=PARTITION_COUNT)
         # Three records fill a batch.
-        async with await client.open_producer("orders", batch_size=350) as producer:
+        async with client.producer("orders", batch_size=350) as producer:
             await producer.produce_many([bytes(100)] * 90)
         assert all(len(values) >= 27 for values in values_of(cluster))
 
@@ -143,12 +143,12 @@ async def test_explicit_partition_is_obeyed() -> None:
         await client.create_topic("orders", partition_count=PARTITION_COUNT)
         offset = await client.produce(b"a", topic="orders", key=b"k", partition=2)
         assert (offset, partition_of(offset)) == (0, 2)
-        async with await client.open_producer("orders", partition=1) as producer:
+        async with client.producer("orders", partition=1) as producer:
             await producer.produce(b"b", key=b"k")
             await producer.produce_many([b"c"])
             with pytest.raises(InvalidRequest, match="writes to partition 1"):
                 await producer.produce(b"d", partition=0)
-        async with await client.open_producer("orders") as producer:
+        async with client.producer("orders") as producer:
             await producer.produce(b"e", partition=0)
             await producer.produce_batch([NewRecord(b"f", b"k"), b"g"], partition=2)
             with pytest.raises(PartitionNotFound):
@@ -156,7 +156,7 @@ async def test_explicit_partition_is_obeyed() -> None:
         assert values_of(cluster) == [[b"e"], [b"b", b"c"], [b"a", b"f", b"g"]]
         for writing in (
             client.produce(b"x", topic="orders", partition=3),
-            client.open_producer("orders", partition=3),
+            client.producer("orders", partition=3),
             client.trim_topic("orders", start_offset=0, partition=3),
         ):
             with pytest.raises(PartitionNotFound, match="partition 3 of topic 'orders'"):
@@ -166,7 +166,7 @@ async def test_explicit_partition_is_obeyed() -> None:
 async def test_a_batch_has_the_keys_of_one_partition() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=PARTITION_COUNT)
-        async with await client.open_producer("orders") as producer:
+        async with client.producer("orders") as producer:
             await producer.produce_batch([NewRecord(b"a", b"k"), b"b"])
             with pytest.raises(InvalidRequest, match="several partitions"):
                 await producer.produce_batch([NewRecord(b"", b"%d" % key) for key in range(9)])
@@ -176,7 +176,7 @@ async def test_a_batch_has_the_keys_of_one_partition() -> None:
 async def test_producer_uses_added_partitions() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders")
-        async with await client.open_producer("orders") as producer:
+        async with client.producer("orders") as producer:
             await (await producer.produce(b"a"))
             await client.produce(b"b", topic="orders")
             assert await client.add_partitions("orders", partition_count=2) == 2
@@ -208,7 +208,7 @@ async def test_retry_is_deduplicated_after_topic_grows() -> None:
 async def test_producer_resumes_in_recreated_partitions(is_used: bool) -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("jobs", partition_count=2)
-        producer = await client.open_producer("jobs", batch_record_count=1)
+        producer = await client.producer("jobs", batch_record_count=1)
         for partition in range(2 if is_used else 1):
             await (await producer.produce(b"old", partition=partition))
         await client.delete_topic("jobs")
@@ -227,7 +227,7 @@ async def test_producer_resumes_in_recreated_partitions(is_used: bool) -> None:
 async def test_refusal_stops_later_records_of_partition() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=2)
-        producer = await client.open_producer("orders", batch_record_count=1)
+        producer = await client.producer("orders", batch_record_count=1)
         producer.pipeline.stops_at_large_record = True
         values = [b"a", b"b", bytes(RECORD_SIZE_MAX + 1), b"c", b"d"]
         futures = [
@@ -246,7 +246,7 @@ async def test_refusal_stops_later_records_of_partition() -> None:
 async def test_partition_data_loss_stops_producer() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=2)
-        producer = await client.open_producer("orders")
+        producer = await client.producer("orders")
         await (await producer.produce(b"a", partition=1))
         cluster.set_faults([Fault.NOT_CAUGHT_UP] * 20)
         await producer.produce(b"b", partition=1)
@@ -258,7 +258,7 @@ async def test_partition_data_loss_stops_producer() -> None:
 async def test_generator_batch_is_partitioned_by_key() -> None:
     async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=PARTITION_COUNT)
-        async with await client.open_producer("orders") as producer:
+        async with client.producer("orders") as producer:
             for key in numbered(9):
                 records = (NewRecord(key, key) for _ in range(2))
                 await producer.produce_batch(records)  # type: ignore[arg-type]
@@ -370,7 +370,7 @@ async def test_copied_offset_keeps_its_partition() -> None:
 async def test_response_for_wrong_partition_stops_writes() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=2)
-        producer = await client.open_producer("orders", partition=1)
+        producer = await client.producer("orders", partition=1)
         cluster.knows_partitions = False
         await producer.produce(b"a")
         with pytest.raises(AnswerInvalid, match="partition 0, not 1"):

@@ -28,7 +28,7 @@ async def read_topic(client: Client, topic: Any) -> None:
 
 async def produce_many(client: Client, values: Any) -> None:
     """Exit with an error, so that no records are left to wait for."""
-    producer = await client.open_producer()
+    producer = await client.producer()
     try:
         await producer.produce_many(values)
     finally:
@@ -122,12 +122,12 @@ WRONG: dict[str, tuple[Call, type[Exception], str]] = {
         "start_offset must be a whole number, not 0.5",
     ),
     "a time-out in words": (
-        lambda client: client.open_producer(linger_s="1s"),  # type: ignore[arg-type]
+        lambda client: client.producer(linger_s="1s"),  # type: ignore[arg-type]
         TypeError,
         "linger_s must be a number of seconds or a timedelta, not '1s'",
     ),
     "a negative time-out": (
-        lambda client: client.open_producer(delivery_timeout_s=-1),
+        lambda client: client.producer(delivery_timeout_s=-1),
         InvalidRequest,
         "delivery_timeout_s: must be 0 seconds or more, not -1",
     ),
@@ -155,7 +155,7 @@ async def test_bytes_like_and_header_dicts_are_accepted() -> None:
         key = memoryview(b"k")
         headers = {"h": bytearray(b"1")}
         await client.produce(value, key=key, headers=headers)  # type: ignore[arg-type]
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             await producer.produce(value, key=key, headers=headers)  # type: ignore[arg-type]
             await producer.produce_batch([NewRecord(value, key, headers)])  # type: ignore[arg-type]
         async with client.consume(end=3) as records:
@@ -167,7 +167,7 @@ async def test_closed_client_raises_clear_error() -> None:
     async with FakeCluster() as cluster:
         async with client_of(cluster) as client:
             await client.produce(b"a")
-        for call in client.produce(b"b"), client.servers(), client.open_producer():
+        for call in client.produce(b"b"), client.servers(), client.producer():
             with pytest.raises(InvalidRequest, match="client: it is closed"):
                 await call
 
@@ -206,7 +206,7 @@ def test_close_works_from_another_event_loop() -> None:
     async def use() -> None:
         async with FakeCluster() as cluster:
             made.append(client_of(cluster))
-            producer = await made[0].open_producer()
+            producer = await made[0].producer()
             await (await producer.produce(b"a"))
 
     asyncio.run(use())

@@ -253,7 +253,7 @@ async def write_singly(client):
 
 
 async def write_by_producer(client):
-    async with await client.open_producer() as producer:
+    async with client.producer() as producer:
         await producer.produce(b"second")
 
 
@@ -320,7 +320,7 @@ async def test_streams_go_on_with_the_token_of_a_new_key(ports: Ports):
 
     async with (
         ports.client(token=fetch) as client,
-        await client.open_producer() as producer,
+        await client.producer() as producer,
         client.queue("default", group="g") as jobs,
     ):
         await producer.produce(b"first")

@@ -157,7 +157,7 @@ async def test_records_are_written_and_acknowledged_once(name: str) -> None:
         Client(cluster.addresses, timeout_s=20, tracer_provider=PROVIDERS[name]()) as client,
     ):
         assert await client.produce(b"a") == 0
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             acknowledged = await producer.produce(b"b")
             assert await acknowledged == 1
             whole = await producer.produce_batch([b"c", b"d"])

@@ -134,7 +134,7 @@ def test_batch_has_parent_of_its_first_record(
     async def story(traced: Traced) -> None:
         leader = traced.leader
         tracer = traced.provider("program").get_tracer("of the user")
-        async with traced.client() as client, await client.open_producer("default") as producer:
+        async with traced.client() as client, client.producer("default") as producer:
             # Wait for the trace of opening the producer, which the leader starts by itself.
             await traced.until_there(lambda spans: len(whole_traces(spans)) == 1)
             traced.exporter.clear()

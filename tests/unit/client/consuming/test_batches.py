@@ -198,7 +198,7 @@ def test_badly_stored_kafka_batch_is_reported() -> None:
 
 async def test_whole_batches_mark_requested_records() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             for values in ([b"0", b"1", b"2"], [b"3"], [b"4", b"5"]):
                 await producer.produce_batch(values)
         found = await batches_of(client.consume(start=1, end=5))
@@ -212,7 +212,7 @@ async def test_whole_batches_mark_requested_records() -> None:
 
 async def test_batch_and_record_iteration_interleave() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             await producer.produce_batch([b"0", b"1", b"2"])
             await producer.produce_batch([b"3", b"4"])
         async with client.consume(end=5) as consumer:

@@ -93,7 +93,7 @@ def work(place: str, topic: str, way: str, auto_commit: bool) -> Generator[None]
 async def work_async(place: str, topic: str, way: str, auto_commit: bool) -> AsyncGenerator[None]:
     async with (
         opened("async", place) as log,
-        await log.open_producer(f"{topic}-copy", linger_s=NEVER_S) as producer,
+        await log.producer(f"{topic}-copy", linger_s=NEVER_S) as producer,
         consumer(log, topic, auto_commit) as records,
     ):
         async for record in records:
@@ -133,7 +133,7 @@ def leave_open(kind: str, place: str, topic: str) -> object:
 
     async def run_async() -> object:
         log = opened(kind, place)
-        producer = await log.open_producer(f"{topic}-copy", linger_s=NEVER_S)
+        producer = await log.producer(f"{topic}-copy", linger_s=NEVER_S)
         records = consumer(log, topic)
         for _ in "ab":
             await producer.produce((await anext(records)).value)

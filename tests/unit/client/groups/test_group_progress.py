@@ -53,7 +53,7 @@ async def test_blocked_loop_keeps_session_and_commits(log: SyncClient, distlog: 
 
 async def test_embedded_handler_without_await_commits(tmp_path: Path) -> None:
     async with package.open(tmp_path, durability="os") as client:
-        async with await client.open_producer() as producer:
+        async with client.producer() as producer:
             await producer.produce_batch([b"job"] * 5)
         options = {"session_timeout_s": 1, "commit_interval_s": 0.01}
         async with client.consume(group="g", end="latest", **options) as records:

@@ -60,7 +60,7 @@ CALLS = {
     "describe": lambda log, topic: log.describe_topic(topic),
     "servers": lambda log, _: log.servers(),
     "transaction": transact,
-    "producer": lambda log, topic: log.open_producer(topic),
+    "producer": lambda log, topic: log.producer(topic),
     "consume": lambda log, topic: anext(log.consume(topic)),
     "table": lambda log, topic: log.table(topic).__aenter__(),
     "group": lambda log, topic: anext(log.consume(topic, group="g")),

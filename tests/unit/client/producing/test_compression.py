@@ -1,4 +1,4 @@
-"""`open_producer(compression=...)` saves bytes on wire and disk, and changes no record."""
+"""`producer(compression=...)` saves bytes on wire and disk, and changes no record."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_compressed_block_has_same_records(records: list[NewRecord], codec: str)
 async def test_compressed_records_read_normally(tmp_path: Path) -> None:
     async with distlog.open(str(tmp_path)) as log:
         plain = await log.produce(b"plain")
-        async with await log.open_producer(compression="zstd", linger_s=0.05) as producer:
+        async with log.producer(compression="zstd", linger_s=0.05) as producer:
             await producer.produce_many(SAMPLE)
             keyed = await producer.produce_batch([NewRecord(b"v" * 500, b"k", {"h": b"1"})] * 9)
         async with log.consume(end="latest") as records:
@@ -73,7 +73,7 @@ async def test_compressed_records_read_normally(tmp_path: Path) -> None:
 
 async def test_old_cluster_gets_uncompressed_blocks() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        async with await client.open_producer(compression="gzip") as producer:
+        async with client.producer(compression="gzip") as producer:
             await producer.produce_many(numbered(500))
         assert cluster.log == numbered(500)
 

@@ -27,7 +27,7 @@ async def test_full_producer_blocks_caller() -> None:
         cluster.gate.clear()
         values = [bytes(1000)] * 9
         # Each record counts with a fixed overhead beyond its bytes.
-        producer = await client.open_producer(memory_size=9 * 1100)
+        producer = await client.producer(memory_size=9 * 1100)
         await produce_all(producer, values)
         waiting = asyncio.create_task(producer.produce(b"last"))
         for _ in range(100):
@@ -47,7 +47,7 @@ async def test_block_wakes_only_the_next_waiting_batch(monkeypatch: pytest.Monke
     monkeypatch.setattr(Sender, "wait_for_change", lambda sender: waits.append(1) or wait(sender))
     values = numbered(200)
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        async with await client.open_producer(memory_size=1) as producer:
+        async with client.producer(memory_size=1) as producer:
             await asyncio.gather(*(producer.produce_batch([value]) for value in values))
         assert cluster.log == values
     assert len(waits) <= len(values)
@@ -56,7 +56,7 @@ async def test_block_wakes_only_the_next_waiting_batch(monkeypatch: pytest.Monke
 async def test_batches_for_one_shard_wait_in_one_line() -> None:
     values = numbered(20)
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        async with await client.open_producer(memory_size=1) as producer:
+        async with client.producer(memory_size=1) as producer:
             calls = zip(values, [0] * 10 + [None] * 10, strict=True)
             await asyncio.gather(*(producer.produce_batch([v], partition=p) for v, p in calls))
         assert cluster.log == values
@@ -165,7 +165,7 @@ async def test_oversized_batch_is_refused_at_once(records: list[bytes]) -> None:
 
 async def test_a_refused_batch_fails_as_a_whole() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        producer = await client.open_producer()
+        producer = await client.producer()
         refused = await producer.produce_batch([b"0", bytes(RECORD_SIZE_MAX + 1)])
         behind = await producer.produce_batch([b"1"])
         with pytest.raises(RecordTooLarge):
@@ -215,7 +215,7 @@ async def test_produce_many_yields_after_each_block() -> None:
 
 async def test_large_record_fails_alone_at_older_node() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        producer = await client.open_producer()
+        producer = await client.producer()
         await producer.produce_many([b"0", b"1", bytes(RECORD_SIZE_MAX + 1), b"3"])
         with pytest.raises(RecordTooLarge):
             await producer.close()

@@ -87,7 +87,7 @@ async def test_write_retries_after_silent_disconnect(monkeypatch: pytest.MonkeyP
 
 async def test_producer_survives_silent_disconnect() -> None:
     async with behind_a_network() as (cluster, network, client):
-        async with await client.open_producer(answer_timeout_s=0.3) as producer:
+        async with client.producer(answer_timeout_s=0.3) as producer:
             await (await producer.produce(b"a"))
             network.forget_connections()
             await (await producer.produce(b"b"))

@@ -217,7 +217,7 @@ async def test_relayed_log_is_exact_under_each_fault():
     values = numbered(60)
     async with hidden() as cluster, client_at(cluster.addresses[2]) as client:
         cluster.set_faults(each for each in Fault if each is not Fault.MUTE)
-        async with await client.open_producer(batch_record_count=3) as producer:
+        async with client.producer(batch_record_count=3) as producer:
             await produce_all(producer, values)
         async with client.consume(end=60, prefer=cluster.nodes[1].advertised) as records:
             assert [each.value async for each in records] == cluster.log == values

@@ -58,7 +58,7 @@ def test_node_and_embedded_log_share_directory(tmp_path: Path) -> None:
 def test_acknowledged_records_survive_crash(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with distlog.open(tmp_path / "data") as log:
-            async with await log.open_producer() as producer:
+            async with log.producer() as producer:
                 await producer.produce_many(b"%d" % number for number in range(1000))
             # The copy is what a kill at this moment would leave.
             # A worker may rename the first checkpoint's file meanwhile.
@@ -153,7 +153,7 @@ async def test_streams_and_errors_match_a_cluster(*, tmp_path: Path) -> None:
         async with log.consume(start="latest") as records:
             following = asyncio.create_task(anext(aiter(records)))
             # More than a stream holds, in blocks of a megabyte.
-            async with await log.open_producer() as producer:
+            async with log.producer() as producer:
                 batches = [await producer.produce_batch([b"x" * 2**20]) for _ in range(20)]
             assert (await following).offset == 0
             assert [(await batch).start for batch in batches] == list(range(20))

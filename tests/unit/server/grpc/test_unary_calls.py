@@ -173,7 +173,7 @@ async def test_client_learns_limit_if_transport_refuses(server: Serving) -> None
             with pytest.raises(errors.RecordTooLarge) as refused:
                 await client.produce(bytes(size))
             assert refused.value.size_max == 1 * MIB
-        producer = await client.open_producer()
+        producer = await client.producer()
         with pytest.raises(errors.RecordTooLarge) as refused:
             await producer.produce(bytes(13 * MIB))
         assert refused.value.size_max == 1 * MIB
