@@ -135,7 +135,7 @@ class LogServicer:
 
     def ConsumeRecords(self, request, context):
         """Works like ConsumeStream, but sends several records in each response, which is much faster.
-        The node never waits to fill a response. Nodes before 0.7.0 lack this call.
+        The node never waits to fill a response.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -193,8 +193,8 @@ class LogServicer:
 
     def Transact(self, request, context):
         """Appends records to several partitions, and optionally commits the offsets of a consumer group.
-        Either all of this happens, or nothing. Send it to the leader. It needs cluster level 4, and
-        has the errors of Produce and CommitOffsets.
+        Either all of this happens, or nothing. Send it to the leader. It has the errors of Produce and
+        CommitOffsets.
 
         With shards, all its partitions must be on one shard, whose leader serves the call. Only a
         transaction on the controller can commit offsets.
@@ -802,7 +802,7 @@ class ClusterServicer:
 
     def WatchTopic(self, request, context):
         """Describes a topic at once, and then at least every 4 s. This costs the node less than repeated
-        calls of DescribeTopic. The stream ends at the first error. Nodes before 0.6.0 lack this call.
+        calls of DescribeTopic. The stream ends at the first error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -845,7 +845,7 @@ class ClusterServicer:
         until that config is reset. The caller needs the rights `produce` and `administer`.
 
         The call is not atomic: after an error, some batches may be stored, but each only at its own
-        offset. Continue at the partition's high watermark. Nodes before 0.7.0 lack the call.
+        offset. Continue at the partition's high watermark.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -936,8 +936,7 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetUser(self, request, context):
-        """Adds a user who logs in with a password, or replaces the password of a user. It needs cluster
-        level 3.
+        """Adds a user who logs in with a password, or replaces the password of a user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -967,8 +966,7 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetQuota(self, request, context):
-        """Sets or removes the limits of a subject, a client id, or a pair of both. It needs cluster level
-        5.
+        """Sets or removes the limits of a subject, a client id, or a pair of both.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1066,7 +1064,6 @@ class ClusterServicer:
     def StartMove(self, request, context):
         """Begins a move, which the cluster then finishes by itself. A repeated call returns the running
         move. The call fails with INVALID_REQUEST if the plan has objections, or if another move runs.
-        It needs cluster level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2368,8 +2365,7 @@ class Cluster:
 
 class GroupsStub:
     """Manages consumer groups. A group divides the partitions of its topics among its members, and
-    stores how far it has read each partition. Send these calls to the leader. Groups need cluster
-    level 3.
+    stores how far it has read each partition. Send these calls to the leader.
     """
 
     def __init__(self, channel):
@@ -2437,8 +2433,7 @@ class GroupsStub:
 
 class GroupsServicer:
     """Manages consumer groups. A group divides the partitions of its topics among its members, and
-    stores how far it has read each partition. Send these calls to the leader. Groups need cluster
-    level 3.
+    stores how far it has read each partition. Send these calls to the leader.
     """
 
     def AttendGroup(self, request, context):
@@ -2532,7 +2527,7 @@ class GroupsServicer:
 
     def SetOffsetLifetime(self, request, context):
         """Sets how long a group without members keeps its offsets. The setting applies to all groups,
-        including existing ones. It needs cluster level 4.
+        including existing ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2606,8 +2601,7 @@ def add_GroupsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Groups:
     """Manages consumer groups. A group divides the partitions of its topics among its members, and
-    stores how far it has read each partition. Send these calls to the leader. Groups need cluster
-    level 3.
+    stores how far it has read each partition. Send these calls to the leader.
     """
 
     @staticmethod
@@ -2914,8 +2908,8 @@ class QueuesStub:
     again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
     it has one.
 
-    Send these calls to the leader. Queues need cluster level 5. Calls about a queue that does not
-    exist fail with QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
+    Send these calls to the leader. Calls about a queue that does not exist fail with
+    QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
     """
 
     def __init__(self, channel):
@@ -2992,8 +2986,8 @@ class QueuesServicer:
     again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
     it has one.
 
-    Send these calls to the leader. Queues need cluster level 5. Calls about a queue that does not
-    exist fail with QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
+    Send these calls to the leader. Calls about a queue that does not exist fail with
+    QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
     """
 
     def Work(self, request_iterator, context):
@@ -3177,8 +3171,8 @@ class Queues:
     again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
     it has one.
 
-    Send these calls to the leader. Queues need cluster level 5. Calls about a queue that does not
-    exist fail with QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
+    Send these calls to the leader. Calls about a queue that does not exist fail with
+    QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
     """
 
     @staticmethod
@@ -3508,8 +3502,7 @@ class Queues:
 
 class SchemasStub:
     """Serves the schema registry. A subject is a named list of schema versions, such as "orders-value".
-    The console's port serves the same registry through Confluent's REST API. The registry needs
-    cluster level 5.
+    The console's port serves the same registry through Confluent's REST API.
 
     These calls fail with SCHEMA_NOT_FOUND for an unknown subject, version or id, and with
     SCHEMA_INVALID for a malformed schema. They fail with SCHEMA_CHANGE_REFUSED if a mode, a
@@ -3561,8 +3554,7 @@ class SchemasStub:
 
 class SchemasServicer:
     """Serves the schema registry. A subject is a named list of schema versions, such as "orders-value".
-    The console's port serves the same registry through Confluent's REST API. The registry needs
-    cluster level 5.
+    The console's port serves the same registry through Confluent's REST API.
 
     These calls fail with SCHEMA_NOT_FOUND for an unknown subject, version or id, and with
     SCHEMA_INVALID for a malformed schema. They fail with SCHEMA_CHANGE_REFUSED if a mode, a
@@ -3675,8 +3667,7 @@ def add_SchemasServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Schemas:
     """Serves the schema registry. A subject is a named list of schema versions, such as "orders-value".
-    The console's port serves the same registry through Confluent's REST API. The registry needs
-    cluster level 5.
+    The console's port serves the same registry through Confluent's REST API.
 
     These calls fail with SCHEMA_NOT_FOUND for an unknown subject, version or id, and with
     SCHEMA_INVALID for a malformed schema. They fail with SCHEMA_CHANGE_REFUSED if a mode, a
