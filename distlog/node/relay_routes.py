@@ -56,11 +56,11 @@ class RelayRoutes:
             return None
         else:
             connection = self._connections.get(node_id)
-            is_able = bool(connection and self._peers.connected_hello(node_id).relays_calls is True)
+            is_able = bool(connection and self._peers.connected_hello(node_id).relays_calls)
         if connection is None:
             raise NotRelayed(f"{self._node_id} has no connection to a member {node_id!r}")
         if not is_able:
-            raise NotRelayed(f"{connection.name} is older than 0.7.0, and needs an upgrade")
+            raise NotRelayed(f"{connection.name} serves no gRPC calls")
         return connection
 
     def _member_of(self, route: str) -> tuple[int, str]:

@@ -54,7 +54,7 @@ class TokenSettings:
     audience_claim: str = AUDIENCE_CLAIM
 
     def __str__(self) -> str:
-        """Return the text that `distlog doctor` compares, also with the nodes of 0.4.0."""
+        """Return the text that `distlog doctor` compares, also with the last release's."""
         values = [self.issuer, self.audience, self.subject_claim, self.groups_claim]
         if self.audience_claim != AUDIENCE_CLAIM:
             values.append(self.audience_claim)

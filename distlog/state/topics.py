@@ -202,7 +202,7 @@ class ForeignPartition:
     def refusal(self, own_shard: int) -> WrongShard | ShardUnavailable:
         """Return the error for a request that needs the log."""
         if self.parked is not None and self.parked.cause is Parking.SEALED:
-            # Clients of 0.5.0 stop after two redirects, so they get none before the target serves.
+            # Until the target serves, it would only send the client back.
             problem = f"{log_name(*self.name)} is moving to another shard"
             return ShardUnavailable(problem, CUTOVER_RETRY_DELAY_S, shard=own_shard)
         if self.shard == own_shard:

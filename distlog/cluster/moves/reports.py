@@ -36,8 +36,8 @@ class Survey(msgspec.Struct, frozen=True):
     # The delayed jobs in these partitions, and those on the whole shard.
     delayed_count: Count
     all_delayed_count: Count
-    # The bytes by which the leader's journal may still grow.  A node of 0.6.0 does not send them.
-    journal_growth_max: Count = 0
+    # The bytes by which the leader's journal may still grow.
+    journal_growth_max: Count
 
 
 class Question(NamedTuple):
@@ -54,7 +54,7 @@ class Report(msgspec.Struct, frozen=True):
     digest: Count
     progress: CopyProgress
     # Describes the obstacle without a remedy, if it is work that the phase is meant to wait for:
-    # jobs while COPYING, and a transaction while QUIESCING.  Nodes of 0.6.0 name none.
+    # jobs while COPYING, and a transaction while QUIESCING.
     awaited: str = ""
 
 

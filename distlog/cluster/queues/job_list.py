@@ -84,7 +84,6 @@ class JobView:
     blocked_count: int
     task_name: str = ""
     task_id: str = ""
-    # Older shards omit the last two fields.
     key: bytes | None = None
     is_key_known: bool = False
 

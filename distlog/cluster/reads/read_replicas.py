@@ -17,10 +17,7 @@ LAG_TICKS_MAX = 4
 
 
 class ReadOffer(NamedTuple):
-    """The consumers that a node serves as a follower.
-
-    Older releases announce no offer, and serve no consumers as followers.
-    """
+    """The consumers that a node serves as a follower."""
 
     # The node serves the consumers in this rack; "" if the node has no rack.
     rack: str = ""

@@ -105,7 +105,7 @@ class Contacts:
         if self._is_stale(shard, poll):
             return
         contact.heard_at = self._clock.monotonic()
-        state = reported_state(contact.log, poll)
+        state = poll.state
         # A poll with a lower term usually comes from a deposed leader.  But a shard that was rolled
         # back also has a lower term, so keep such a poll if it reports a problem.
         is_deposed = contact.poll is not None and poll.term < contact.poll.term
@@ -222,16 +222,6 @@ class Contacts:
 def poll_matches(log: MetadataLog, poll: Poll) -> bool:
     """Tell whether a poll matches: the shard has applied a prefix of its metadata log."""
     return log.checksum_at(poll.applied) == poll.checksum
-
-
-def reported_state(log: MetadataLog, poll: Poll) -> ShardState:
-    """Return the state that a poll names.  Guess it for a shard of another version."""
-    for state in ShardState:
-        if state.value == poll.state:
-            return state
-    if not poll.problem:
-        return ShardState.ACTIVE
-    return ShardState.DIVERGED if poll.applied < log.truncated else ShardState.STALLED
 
 
 def _not_applied(key: str, shards: list[int]) -> OutcomeUnknown:

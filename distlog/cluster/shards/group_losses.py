@@ -47,7 +47,7 @@ WARN_INTERVAL_S = 60.0
 REPORT_INTERVAL_S = 5.0
 REPORT_TIMEOUT_S = 3.0
 
-# By partition id.  A shard 0 that runs 0.9.0 or older refuses the call.
+# By partition id.
 TRIMMED = Method("Trimmed", dict[int, Trim], bool)
 
 

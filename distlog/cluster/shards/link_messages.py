@@ -84,7 +84,7 @@ class ShardView(msgspec.Struct, array_like=True, frozen=True):
     # "" if the shard has no leader, or does not answer.
     leader_id: NameOrNone = ""
     nodes: Annotated[tuple[ShardNode, ...], msgspec.Meta(max_length=VOTER_COUNT_MAX)] = ()
-    # False only if shard 0 is known to have no transactional id.  Nodes before 0.10.0 omit it.
+    # False only if shard 0 is known to have no transactional id.
     may_have_transactions: bool = True
 
     @property
@@ -101,8 +101,10 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
     origin: Origin
     view: ShardView = ShardView()
-    # Whether the called end knows the channel PIPES.  Nodes before 0.7.0 do not send this field.
+    # Whether the called end serves gRPC calls on the channel PIPES.
     relays_calls: bool = False
+    # The sender's version of distlog, as in `Hello`.
+    release: NameOrNone = ""
 
     @property
     def is_leader(self) -> bool:

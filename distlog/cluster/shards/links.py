@@ -26,6 +26,7 @@ from distlog.base.listeners import Listeners
 from distlog.base.runtime import Network
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
+from distlog.base.version import __version__
 from distlog.cluster.forwarding import OTHER_METHODS, CallHandler, ForwardedCall
 from distlog.cluster.pipes import Multiplexer, PipeHub
 from distlog.cluster.raft.read_index import no_leader
@@ -220,13 +221,17 @@ class Links:
         return [link for remote in self._remotes.values() for link in remote.links()]
 
     def _announce(self) -> None:
-        origin = self._origin()
-        heartbeat = Heartbeat(origin, self._own_view(), relays_calls=self._hub.accept is not None)
+        plain = self._heartbeat()
+        relays_calls = self._hub.accept is not None
+        with_view = msgspec.structs.replace(plain, view=self._own_view(), relays_calls=relays_calls)
         for incoming in self._incoming:
-            incoming.announce(heartbeat)
+            incoming.announce(with_view)
         for outgoing in self._outgoing():
             if outgoing.remote is not None:
-                outgoing.announce(Heartbeat(origin))
+                outgoing.announce(plain)
+
+    def _heartbeat(self) -> Heartbeat:
+        return Heartbeat(self._origin(), release=__version__)
 
     def _beat(self) -> None:
         self._beat_timer = None
@@ -415,7 +420,7 @@ class Links:
             raise no_leader(self.problem(shard))
         self._check_trust(link.remote.origin, method)
         # The remote end judges the call by the last Heartbeat before it.
-        link.announce(Heartbeat(self._origin()))
+        link.announce(self._heartbeat())
         return await link.request(method, request, timeout_s)
 
     def _check_trust(self, remote: Origin, method: str) -> None:
@@ -438,7 +443,7 @@ class Links:
         link = remote.link_to(node_id) if remote else None
         if link is not None:
             # The remote end judges a call by the last Heartbeat before it.
-            link.announce(Heartbeat(self._origin()))
+            link.announce(self._heartbeat())
             self._add_pipes(link)
         return link
 

@@ -94,9 +94,8 @@ class Placement:
         spreads = len(topic.shards) == 1 and set(chosen or (0,)) != set(topic.shards)
         if spreads and not allow_split:
             problem = (
-                f"the topic is on shard {topic.shards[0]} alone. On several shards, Python clients "
-                "before 0.5.0 cannot use it, and Python's transactions cannot write to it: pass "
-                "allow_split to accept that"
+                f"the topic is on shard {topic.shards[0]} alone. On several shards, Python's "
+                "transactions cannot write to it: pass allow_split to accept that"
             )
             raise InvalidRequest("shards", problem)
         return replace(command, shards=chosen)
@@ -187,8 +186,5 @@ def _is_nearly_full(usage: Usage) -> bool:
 
 
 def _unless_first(shards: Sequence[int]) -> tuple[int, ...]:
-    """Return `shards`, or () if all of them are shard 0.
-
-    A command that names no shards needs no new cluster level.
-    """
+    """Return `shards`, or () if all of them are shard 0, as in a cluster without data shards."""
     return tuple(shards) if any(shards) else ()

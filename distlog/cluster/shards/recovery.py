@@ -425,7 +425,7 @@ def _require_history(state: State, group: WaitingGroup) -> None:
     log = state.shards.metadata_logs.get(group.number)
     lacks_records = log is not None and group.registrant.applied < log.truncated
     is_behind = lacks_records and not group.has_other_history(state)
-    is_fenced = group.request.poll.state == ShardState.DIVERGED.value
+    is_fenced = group.request.poll.state is ShardState.DIVERGED
     if not group.registrant.is_new and (is_behind or is_fenced):
         problem = f"shard {group.number} was rolled back to an earlier state, too: "
         raise InvalidRequest("shard", problem + RECOVER_WITH_CONTROLLER.format(number=group.number))

@@ -55,7 +55,6 @@ class RegistrationRequest(msgspec.Struct, frozen=True):
     level: Count
     # Partition id -> start offset.
     starts: dict[Count, Count]
-    # Groups of 0.5.0 send none of the other fields.
     # The digest of the group's copy of the schema registry; empty without a copy.  The group
     # uploads that copy before this request.
     schemas_digest: bytes = b""

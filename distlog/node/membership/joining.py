@@ -324,7 +324,7 @@ class JoinProcess:
     async def _ask_own_shard(self, address: tuple[str, int]) -> Mapping[str, str]:
         """Ask a node for its members, unless the node belongs to another shard.
 
-        The handshake checks the shard too, but a leader of 0.4.0 would add this node before that.
+        The handshake would refuse such a node too, but this node would go on asking.
         """
         found, _ = await self._interfaces.ask_node(address)
         if found.shard != self._settings.shard:

@@ -549,8 +549,8 @@ CHAPTERS = (
             _counter("member_disconnections", "Lost connections to the member.", "member"),
             _gauge(
                 "cluster_level",
-                "The features that the members may use. It rises with the first use of a new "
-                "feature, after all members are upgraded.",
+                "The formats that the members write. It rises by itself once all members of all "
+                "shards are upgraded.",
             ),
             _gauge(
                 "member_level_max",

@@ -37,7 +37,7 @@ class OffsetsPage(msgspec.Struct, array_like=True):
     by_group: dict[str, Offsets]
     # The group with which the next page begins, or "".
     next_group: str = ""
-    # Whether each group has members, and when it was last used.  Versions up to 0.6.0 send none.
+    # Whether each group has members, and when it was last used.
     activity: dict[str, tuple[bool, int]] = {}
 
 

@@ -7,7 +7,7 @@
 
 Five settings are stored as numbers in `TopicConfiguration`.  The others are stored as text
 (distlog/state/configs.py).  A number outside distlog's range is stored as text too: the nearest
-valid number applies, but tools read back what they wrote.  Only stored texts need cluster level 4.
+valid number applies, but tools read back what they wrote.
 """
 
 from __future__ import annotations

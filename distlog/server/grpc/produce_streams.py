@@ -358,7 +358,6 @@ class ProduceBatchCall:
             await self._has_answered.wait()
         self._access.check(request.topic)
         if request.HasField("expected_offset") and not request.records:
-            # An older node would write the block and ignore the condition.
             raise InvalidRequest("expected_offset", "needs records instead of a block")
         block = await calls.checker.block(request, encoded, partition.topic)
         stamp = stamp_of(request)

@@ -29,7 +29,6 @@ TOPIC_NAME_LENGTH_MAX = 249
 # could have six million, which would hold up the event loop for many seconds.
 FIELD_COUNT_MAX = 32_768
 # As `ProduceRequest.partition`: the node chooses the partition by the record's key.
-# Older nodes refuse this number.  They would ignore a new flag, and write to partition 0.
 # An absent partition cannot mean "by key", because on the wire it equals partition 0.
 BY_KEY = 0xFFFF_FFFF
 # The event loop hashes the key, which takes several milliseconds at this size.

@@ -78,7 +78,7 @@ def warn_of_conflicts(
     conflicts = _conflicts(log.queue_admin.configs(name) or {}, configs)
     if not conflicts:
         return ""
-    # Clients before 0.5.0 do not show the warning.
+    # A plain gRPC worker may not show the warning.
     logger.warning(
         "a queue keeps its settings for the sake of its other topics: give the worker another "
         "group, or the same options group=%r topics=%s settings=%r",

@@ -20,7 +20,7 @@ from distlog.state.tables import State
 from distlog.state.topics import Topic
 
 # A queue gets this setting together with a new dead-letter topic.  Clients can neither list nor
-# set it, and older releases ignore it.
+# set it.
 KEEPS_PARTITIONS = "distlog.dead.letters.keep.partitions"
 
 

@@ -7,8 +7,6 @@ it sends an OffsetFetch for a name that no group can have, and distlog answers w
     QUEUE_PREFIX            OWN_DATA   0, 1, ...   0                   the name of a queue
     QUEUE_PREFIX + a name   OWN_DATA   0           its worker count    its settings, as JSON
                             a topic    a number    its first unfinished job
-
-Older nodes have no offsets for these names.
 """
 
 from __future__ import annotations
@@ -17,5 +15,5 @@ QUEUE_PREFIX = "\x1fqueue:"
 # No topic can have this name.
 OWN_DATA = "distlog:queue"
 # A queue has this setting from its first copy until its first worker.  Clients can neither list nor
-# set it, and older releases ignore it.
+# set it.
 FOLLOWS_MIRROR = "distlog.follows.mirror"

@@ -52,9 +52,8 @@ class QueueSettings:
     # delivers.
     resumes: bool
     # Whether a record waits until all earlier records with its key are finished.
-    # Older shards omit it.
     is_ordered: bool = False
-    # Whether the queue hands out no records.  Older shards omit it.
+    # Whether the queue hands out no records.
     is_paused: bool = False
 
 

@@ -68,7 +68,7 @@ async function exchange(target, request, signal) {
   try {
     while (response.headers.has("Quota-Exceeded") && Date.now() < givesUpAtMs) {
       const delayS = Number(response.headers.get("Retry-After"));
-      // A leader of 0.4.0 does not wait, so only the first repeat may come at once.
+      // Only the first repeat may come at once, so that early answers cause no flood.
       const pauseS = Math.max(delayS - TURN_LEAD_S, quotaWaits.has(wait) ? 1 : 0);
       wait.quota = response.headers.get("Quota-Exceeded") ?? "";
       wait.untilMs = Date.now() + 1000 * delayS;

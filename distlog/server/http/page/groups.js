@@ -65,8 +65,8 @@ export function groupList(signal, topic = "") {
     );
     return groups.filter((each) => !topic || each.topics.includes(topic));
   };
-  /** A leader of 0.3.0 names only the sum. @param {Awaited<ReturnType<typeof load>>[number]} group */
-  const lagOf = ({ lag, topics, topic_lags }) => (topic && topics.length > 1 ? (topic_lags[topics.indexOf(topic)] ?? -1) : lag);
+  /** @param {Awaited<ReturnType<typeof load>>[number]} group */
+  const lagOf = ({ lag, topics, topic_lags }) => (topic ? (topic_lags[topics.indexOf(topic)] ?? lag) : lag);
   /** @type {ReturnType<typeof live>} */
   const list = live(signal, load, (groups) => {
     const command = `distlog consume${topic && ` -t ${topic}`} --group workers`;

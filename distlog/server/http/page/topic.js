@@ -174,7 +174,7 @@ function save(topic, values, hasOrderedQueue) {
       field(
         "Shards of the new partitions",
         h("input", { name: "shards", required: true, value: topic.shards.join(",") }),
-        "With a new shard, clients before 0.5.0 and Python's transactions lose this topic, and an HTTP batch must name its partition.",
+        "With a new shard, Python's transactions lose this topic, and an HTTP batch must name its partition.",
       ),
   ];
   ask(`Change ${topic.name}?`, content, "Change", async ({ shards, force }) => {

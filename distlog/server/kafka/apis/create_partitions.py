@@ -67,7 +67,7 @@ def _check_spreading(context: KafkaContext, topic: str, shards: tuple[int, ...])
     is_wanted = len(present) > 1 or reads.settings(topic).configs.get(PLACEMENT)
     if not is_wanted and not present.issuperset(shards):
         problem = (
-            "Python's transactions and clients before 0.5.0 cannot use a topic on several shards: "
+            "Python's transactions cannot use a topic on several shards: "
             f"to spread it anyway, set its {PLACEMENT} first"
         )
         raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)

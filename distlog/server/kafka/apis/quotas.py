@@ -38,8 +38,7 @@ async def describe_quotas(
     await confirm_if_possible(context.log, FIRST_CATCH_UP_S)
     table = context.log.quotas.current
     try:
-        # An empty table needs no permission: earlier releases gave everybody the empty list, and
-        # tools need it to continue.
+        # An empty table needs no permission: tools need the empty list to continue.
         if table and (refusal := cluster_refusal_of(request.access())):
             raise TopicRefused(Code(refusal.code), refusal.problem)
         wanted = _filter_of(body.components)

@@ -38,6 +38,8 @@ HELLO = Hello(
     kafka_address="h:3",
     level=2,
     reports_clock=True,
+    relays_calls=True,
+    release="0.11.0",
 )
 # As version 0.1.0 sends it.
 OLD_GREETING = (
@@ -50,10 +52,10 @@ OLD_GREETING = (
 GOLDEN = [
     (
         Greeting(1, 2, HELLO),
-        b"\x52\x01\x00\x00\x30\x96\x5b\x6a\x00\x00\x00\x00\x00\x00\x00\x00"
-        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x15")
+        b"\x6f\x01\x00\x00\x6c\x44\x2c\x68\x00\x00\x00\x00\x00\x00\x00\x00"
+        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x17")
         + b"\xa5level\x02\xadkafka_address\xa3h:3\xadreports_clock\xc3\xb4more_kafka_addresses\x90"
-        + b"\xa4rack\xa0\xadspreads_reads\xc2",
+        + b"\xa4rack\xa0\xadspreads_reads\xc2\xacrelays_calls\xc3\xa7release\xa60.11.0",
     ),
     (
         Accepted(),
@@ -72,7 +74,9 @@ GOLDEN = [
 
 
 def test_old_greeting_implies_level_1() -> None:
-    older = msgspec.structs.replace(HELLO, level=1, kafka_address="", reports_clock=False)
+    older = msgspec.structs.replace(
+        HELLO, level=1, kafka_address="", reports_clock=False, relays_calls=False, release=""
+    )
     assert decode_message(OLD_GREETING) == Greeting(1, 2, older)
 
 
