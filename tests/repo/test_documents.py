@@ -150,7 +150,7 @@ def test_the_changelog_has_the_version() -> None:
 
 
 def test_changelog_entries_begin_with_highlights_and_steps() -> None:
-    _, *entries, _first = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
+    _, *entries, _first, _notes = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
     for entry in entries:
         version = tuple(int(number) for number in entry.split()[0].split("."))
         headings = re.findall(r"^### (.*)", entry, re.M)

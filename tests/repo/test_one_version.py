@@ -13,7 +13,7 @@ from tests.repo.pages import PAGES
 from tests.support.paths import ROOT
 
 # These may name older versions, like the decisions, which PAGES leaves out.
-HISTORY = ("CHANGELOG.md", "docs/operate/versions.md", "docs/operate/upgrades.md", "docs/change/")
+HISTORY = ("CHANGELOG.md", "docs/operate/upgrades.md", "docs/change/")
 CHANGELOG = (ROOT / "CHANGELOG.md").read_text("utf-8")
 OLDER = set(re.findall(r"^## (\d+\.\d+\.\d+) ", CHANGELOG, re.M)) - {__version__}
 # Three numbers that are no part of an address, or two behind a word that makes them a version.
@@ -39,7 +39,7 @@ def test_pages_name_no_older_version() -> None:
         if not name.startswith(HISTORY)
         for line in lines_with_older_versions(text)
     ]
-    assert found == [], "move each note to docs/operate/versions.md, and link to it"
+    assert found == [], "move each note to CHANGELOG.md"
 
 
 @pytest.mark.parametrize(
