@@ -632,23 +632,8 @@ tests:
   - name: CertificateExpires
     interval: 1m
     input_series:
-      - {series: 'distlog_certificate_expiry_timestamp_seconds{job="distlog", instance="n1"}', values: '864000x10'}
-    alert_rule_test:
-      - eval_time: 1m
-        alertname: DistlogCertificateExpires
-        exp_alerts:
-          - exp_labels:
-              severity: warning
-              job: distlog
-              instance: n1
-            exp_annotations:
-              summary: "the certificate of n1, or of an authority that it trusts, expires soon"
-              runbook: docs/operate/alerts.md#distlogcertificateexpires
-  - name: CertificateExpires, for a CA
-    interval: 1m
-    input_series:
-      - {series: 'distlog_certificate_expiry_timestamp_seconds{job="distlog", instance="n1"}', values: '31536000x10'}
-      - {series: 'distlog_certificate_authority_expiry_timestamp_seconds{job="distlog", instance="n1"}', values: '864000x10'}
+      - {series: 'distlog_certificate_warning_timestamp_seconds{job="distlog", instance="n1"}', values: '30x10'}
+      - {series: 'distlog_certificate_warning_timestamp_seconds{job="distlog", instance="n2"}', values: '90x10'}
     alert_rule_test:
       - eval_time: 1m
         alertname: DistlogCertificateExpires

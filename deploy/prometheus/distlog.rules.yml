@@ -339,9 +339,7 @@ groups:
           summary: "the journal of {{ $labels.instance }} is at its limit"
           runbook: docs/operate/alerts.md#distlogjournalfull
       - alert: DistlogCertificateExpires
-        # Nodes before 0.10.0 report no time for the warning.
-        expr: >-
-          (distlog_certificate_expiry_timestamp_seconds - time() < 14 * 86400 or distlog_certificate_authority_expiry_timestamp_seconds - time() < 14 * 86400) unless distlog_certificate_warning_timestamp_seconds > time()
+        expr: distlog_certificate_warning_timestamp_seconds <= time()
         for: 0m
         labels:
           severity: warning

@@ -4,8 +4,7 @@ A prune and a backup each write a lease, and then look for a lease of the other 
 write to every later listing, so at least one of the two commands finds the other, and gives way.
 Backups may run beside each other.  The lease of a killed command expires.
 
-A restore writes a backup's lease, because the prunes of all versions know that kind.  A restore
-never gives way.
+A restore writes a backup's lease, and never gives way.
 """
 
 from __future__ import annotations

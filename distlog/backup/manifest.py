@@ -15,7 +15,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.records.block import crc32c
 from distlog.storage.segment_object import LogSegment, object_key
 
-# A cluster without shards gets the first format, which all versions read.
+# A cluster without shards gets the first format.
 PLAIN_FORMAT = 1
 FORMAT = 2
 MANIFEST_SIZE_MAX = 16 << 10
@@ -26,7 +26,6 @@ ROOT = "backups/"
 MANIFESTS = f"{ROOT}manifests/"
 LEASES = f"{ROOT}leases/"
 CLUSTER_ID = re.compile(r"[0-9a-f]{16}")
-# Versions before 0.5.0 do not recognise a name with this word, so their prunes do not count it.
 INCOMPLETE = "-incomplete"
 NAME = re.compile(rf"[0-9]{{8}}T[0-9]{{6}}\.[0-9]{{3}}Z(?:{INCOMPLETE})?-({CLUSTER_ID.pattern})")
 # The number of a damaged segment in the list of segments, and the size and SHA-256 of its remains.

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 PAUSED = "distlog.pause.enable"
-# The feature's name in UpgradeNeeded.
-PAUSE_FEATURE = "Pauses of queues (for now, stop the workers instead)"
 
 
 def has_pause(configs: Mapping[str, str]) -> bool:

@@ -380,10 +380,7 @@ def batch_of(
     except DecodeError:
         raise AnswerInvalid(source, "sent what is not a batch") from None
     if response.partition != partition:
-        problem = (
-            f"sent records of partition {response.partition}, not {partition}: it runs a version "
-            "without partitions"
-        )
+        problem = f"sent records of partition {response.partition}, not {partition}"
         raise AnswerInvalid(source, problem)
     if response.partition_count:
         return PartitionCount(response.partition_count)

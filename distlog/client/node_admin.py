@@ -12,6 +12,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import membership_of, node_status_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, problem_of, read_error, write_error
+from distlog.client.transport.channel import NodeTooOld
 from distlog.client.transport.connections import IDENTIFY_TIMEOUT_S, Connections
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
@@ -60,11 +61,16 @@ async def membership_of_node(node: RemoteNode) -> Membership:
 async def servers_at(
     routing: Routing, address: str, timeout_s: float = IDENTIFY_TIMEOUT_S
 ) -> log_pb2.GetServersResponse:
-    """Ask whichever node answers at an address, without a login.  Raises Unreachable."""
+    """Ask whichever node answers at an address, without a login.
+
+    Raises Unreachable, or UpgradeNeeded if the node is too old.
+    """
     try:
         response: log_pb2.GetServersResponse = await routing.pool.at(address).log.GetServers(
             log_pb2.GetServersRequest(), timeout=timeout_s
         )
+    except NodeTooOld as error:
+        raise read_error(error, address) from None
     except grpc.aio.AioRpcError as error:
         raise Unreachable(address, problem_of(error)) from None
     return response

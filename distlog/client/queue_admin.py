@@ -123,8 +123,7 @@ class QueueDescription(QueueSummary):
         configs: The settings, by Kafka's names.
         workers: The workers of the queue.
         partitions: The jobs in each partition.
-        pause_raises_level: Whether a pause would raise the cluster level, after which nodes
-            cannot go back to an older version.
+        pause_raises_level: Always false.
     """
 
     configs: Mapping[str, str]
@@ -269,7 +268,6 @@ class QueueAdmin:
         return QueueDescription(
             **_summary(found.queue),
             configs=dict(sorted(found.configs.items())),
-            pause_raises_level=found.pause_raises_level,
             workers=tuple(QueueMember(**values_of(QueueMember, each)) for each in found.workers),
             partitions=tuple(
                 QueuePartition(**values_of(QueuePartition, each)) for each in found.partitions

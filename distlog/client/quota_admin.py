@@ -20,7 +20,7 @@ from distlog.client.transport.address_book import Advertiser
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
-from distlog.errors import AnswerInvalid, InvalidRequest, NotAuthenticated
+from distlog.errors import InvalidRequest, NotAuthenticated
 
 # The characters that gRPC allows in metadata.
 CLIENT_ID_TEXT = re.compile(r"[!-~]([ -~]{0,253}[!-~])?")
@@ -135,8 +135,7 @@ class QuotaAdmin:
             )
         except grpc.aio.AioRpcError as failure:
             error = read_error(failure, server.address)
-            is_away = isinstance(error, RETRIED) and not isinstance(error, NotAuthenticated)
-            if is_away or isinstance(error, AnswerInvalid):
+            if isinstance(error, RETRIED) and not isinstance(error, NotAuthenticated):
                 return []
             raise error from None
         return [

@@ -491,8 +491,7 @@ class NodeStatus:
         disk_free: Free bytes on its disk; None: unknown.
         last_problems: The last warnings and errors in its log, the oldest first.
         level: The cluster level, which decides the features that members may use.
-        group_count: The number of consumer groups, including those without members; None: the
-            version has no groups.
+        group_count: The number of consumer groups, including those without members.
         journal_disk_free: Free bytes on the disk of the node's separate journal directory; None if
             it has none.
     """

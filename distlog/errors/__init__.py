@@ -449,7 +449,7 @@ class DescriptorsExhausted(DistlogError):
 
 @dataclass(eq=False)
 class UpgradeNeeded(DistlogError):
-    """A member runs a version that does not know this feature.
+    """A member runs a version that lacks this feature, or that is too old for this client.
 
     Nothing was written. Upgrade or start the members that the error names.
 
@@ -602,7 +602,7 @@ class PartitionNotFound(TopicNotFound):
 class WrongShard(DistlogError):
     """Another shard stores the partition.
 
-    Nothing was read or written. Send the request to that shard, or upgrade the Python client.
+    Nothing was read or written. Send the request to that shard.
 
     Attributes:
         topic: The name of the topic.
@@ -611,10 +611,7 @@ class WrongShard(DistlogError):
     """
 
     reason = "WRONG_SHARD"
-    text = (
-        "partition {partition} of topic {topic!r} is on shard {shard}: upgrade the client to "
-        "distlog 0.5.0 or later, which knows shards"
-    )
+    text = "partition {partition} of topic {topic!r} is on shard {shard}: send the request there"
     topic: str
     partition: int
     shard: int

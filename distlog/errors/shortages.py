@@ -35,5 +35,5 @@ DELETE_RECORDS = (
 
 
 def shortage_of(cause: str) -> Shortage:
-    """Return the words for a cause.  Older nodes name no cause, and newer nodes may name others."""
+    """Return the words for a cause.  Newer nodes may name other causes."""
     return SHORTAGES.get(cause, SHORTAGES["bytes"])

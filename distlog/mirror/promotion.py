@@ -350,8 +350,8 @@ async def _promote_topics(
             lacks_level = True
             flags = " ".join(f"--set {name}={value}" for name, value in limits.items())
             report.warn(
-                f"topic {topic.name} now keeps everything, because a node is down or older than "
-                "0.8.0, and could delete records that the source would keep: after one retention "
+                f"topic {topic.name} now keeps everything, because a node is down, "
+                "and could delete records that the source would keep: after one retention "
                 f"period, run `distlog topic configure {topic.name} {flags}`"
             )
 
@@ -383,7 +383,7 @@ async def _promote_with_time(client: Client, name: str, clock: Clock) -> bool:
     try:
         await client.configure_topic(name, configs=PROMOTION | {MIRROR_PROMOTED: clock.wall_ms()})
     except DistlogError:
-        # An old leader does not know the setting, and a wait for an absent node can time out.
+        # A wait for an absent node can time out.
         configs = (await client.describe_topic(name)).configs
         return MIRROR_PROMOTED in configs and MIRROR_SOURCE not in configs
     return True

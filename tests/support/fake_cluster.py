@@ -26,6 +26,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.route import ROUTE, member_route
 from distlog.api.wake_ups import all_wake_ups_read
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -143,7 +144,7 @@ class FakeCluster:
         self.tail_count_max = 0
         # The time between two records of a topic.
         self.interval_ms = 0
-        # False imitates version 0.1, which always uses partition 0.
+        # False imitates a faulty node, which always uses partition 0.
         self.knows_partitions = True
         # Called right after the next append.
         self.after_next_append: Callable[[], None] = lambda: None
@@ -519,8 +520,9 @@ class FakeNode:
         self.is_cut_off = False
         # The cluster that the node bootstrapped after losing its disk.
         self.other_cluster_id = ""
-        # The durability in the node's status.  Older nodes report none.
-        self.durability = ""
+        # The durability in the node's status.
+        self.durability = "fsync"
+        self.level_max = HIGHEST_LEVEL
         # Tails on this node stall at this offset, as if the node were partitioned and lagging.
         self.tail_stops_at: int | None = None
         # A wrong leader address for this node to report; None reports the true address.

@@ -11,7 +11,6 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import message_of, status_of
-from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import (
     DistlogError,
     LeadershipNotTransferred,
@@ -165,7 +164,7 @@ class FakeLogService(log_pb2_grpc.LogServicer):
             cluster_id=self._node.other_cluster_id or self._cluster.cluster_id,
             problem=self._cluster.problem,
             record_size_max=self._cluster.record_size_max,
-            level_max=HIGHEST_LEVEL,
+            level_max=self._node.level_max,
             servers=[
                 log_pb2.Server(
                     id=node.node_id,

@@ -196,7 +196,7 @@ async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:
             return
         expected = [each.node_id for each in survey.members if each.client_address == address]
         is_in_shard = found.cluster_id in ("", survey.status.cluster_id)
-        if not is_in_shard or found.node_id not in ("", *expected):
+        if not is_in_shard or found.node_id not in expected:
             problems[address] = found.mismatch_text()
 
     addresses = {each.client_address for each in survey.members}

@@ -97,7 +97,7 @@ async def _queues(client: Client) -> Sequence[QueueSummary]:
     try:
         return await client.list_queues()
     except DistlogError:
-        # Nodes before 0.4.0 lack the call.
+        # Queues only add a hint, so their failure must not fail the command.
         return ()
 
 

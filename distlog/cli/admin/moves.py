@@ -127,8 +127,8 @@ def _add_start_flags(parser: argparse.ArgumentParser) -> None:
         "--allow-leaving-first-shard",
         action="store_true",
         help=(
-            "let a topic leave shard 0, although older Python clients and Python's "
-            "transactions that commit offsets can then no longer use it"
+            "let a topic leave shard 0, although gRPC programs that know no shards, and Python's "
+            "transactions that commit offsets, can then no longer use it"
         ),
     )
 

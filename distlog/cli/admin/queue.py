@@ -7,34 +7,26 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, duration_text, printable
-from distlog.base.queue_pause import has_pause
 from distlog.cli.admin import queue_jobs
 from distlog.cli.admin.resets import add_reset_arguments, check_reset, run_reset
 from distlog.cli.common.arguments import add_action
-from distlog.cli.common.connecting import ActionResult, connected, print_action
+from distlog.cli.common.connecting import ActionResult, print_action
 from distlog.cli.common.terminal import (
     UNKNOWN,
-    add_yes_argument,
-    is_confirmed,
-    is_terminal,
     table,
 )
-from distlog.errors import InvalidRequest, ShardUnavailable
+from distlog.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from distlog.client import Client, QueueDescription, QueuePartition, QueueSummary
 
 EXAMPLES = ("distlog queue list", "distlog queue describe mail", "distlog queue redrive mail")
 COUNT_COLUMNS = ("WAITING", "LOCKED", "DELAYED", "DEAD", "OLDEST")
-RAISES_LEVEL = (
-    "the first pause raises the cluster level, so no node can go back to an older version"
-)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -56,7 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     queue_jobs.add_retry_arguments(named("retry", "run retried or delayed jobs now", "jobs:0:17"))
     cancel = named("cancel", "finish jobs without running them", "jobs:0:17")
     queue_jobs.add_cancel_arguments(cancel)
-    add_yes_argument(named("pause", "hand out no jobs; workers finish those that they have"))
+    pause = named("pause", "hand out no jobs; workers finish those that they have")
     named("resume", "end the pause of a queue")
     configure = named(
         "configure", "create a queue, or change its settings", "share.delivery.count.limit=10"
@@ -68,7 +60,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SETTING=VALUE",
         help="`distlog queue describe` lists the settings; an empty value restores Kafka's default",
     )
-    add_yes_argument(configure)
+    for action in (pause, configure):
+        # Neither action asks, but scripts pass the flag.
+        action.add_argument("--yes", action="store_true", help=argparse.SUPPRESS)
     redrive = named(
         "redrive",
         "send the dead letters of a queue back; consumer groups of its topics see these records "
@@ -103,27 +97,8 @@ def run(namespace: argparse.Namespace) -> int:
         check_reset(namespace)
     if namespace.action in ("retry", "cancel"):
         return asyncio.run(queue_jobs.change_jobs(namespace))
-    sets_pause = namespace.action == "configure" and has_pause(dict(namespace.configs))
-    if (namespace.action == "pause" or sets_pause) and not _may_pause(namespace):
-        return 1
     asyncio.run(print_action(namespace, ACTIONS[namespace.action]))
     return 0
-
-
-def _may_pause(namespace: argparse.Namespace) -> bool:
-    """Ask on a terminal before a pause raises the cluster level."""
-
-    async def raises_level() -> bool:
-        async with connected(namespace, timeout_s=namespace.timeout) as client:
-            try:
-                return (await client.describe_queue(namespace.name)).pause_raises_level
-            except ShardUnavailable:
-                # The other shards can still pause.
-                return True
-
-    if namespace.yes or not (is_terminal(sys.stdin) and is_terminal(sys.stdout)):
-        return True
-    return not asyncio.run(raises_level()) or is_confirmed(RAISES_LEVEL, "yes", yes=False)
 
 
 async def list_queues(client: Client, namespace: argparse.Namespace) -> ActionResult:

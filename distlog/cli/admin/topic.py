@@ -161,7 +161,7 @@ def _add_configure(actions: Any) -> None:
         "--allow-split",
         action="store_true",
         help=(
-            "let a topic on one shard gain another, although older Python clients and "
+            "let a topic on one shard gain another, although gRPC programs that know no shards and "
             "Python's transactions can then no longer use it"
         ),
     )
@@ -494,8 +494,9 @@ def _print_lifted_guards(
         )
     if len(before.shards) == 1 and len(after.shards) > 1 and not namespace.allow_split:
         print_warning(
-            "--force lifted the guard against a second shard: Python clients before 0.5.0 and "
-            "Python's transactions can no longer use the topic. --allow-split lifts only this guard"
+            "--force lifted the guard against a second shard: gRPC programs that know no shards "
+            "and Python's transactions can no longer use the topic. --allow-split lifts only this "
+            "guard"
         )
 
 

@@ -221,10 +221,7 @@ class IdentityPool:
         if len(identity.sequences) + APPEND_COUNT_MAX <= EPOCH_PARTITION_COUNT_MAX:
             self._idle.append(identity)
         if not isinstance(answer, log_pb2.TransactResponse) and answer.partition != logs[0][1]:
-            problem = (
-                f"was written to in partition {answer.partition}, not {logs[0][1]}: its leader "
-                "runs a version without partitions"
-            )
+            problem = f"was written to in partition {answer.partition}, not {logs[0][1]}"
             raise AnswerInvalid(logs[0][0], problem)
         return answer
 

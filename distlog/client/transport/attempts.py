@@ -16,7 +16,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.status import DETAILS_KEY, error_from_status
-from distlog.client.transport.channel import CallFailed, NoRoute
+from distlog.client.transport.channel import CallFailed, NodeTooOld, NoRoute
 from distlog.client.transport.lines import LATE_MAX_S
 from distlog.errors import (
     AnswerInvalid,
@@ -198,6 +198,8 @@ def read_error(error: grpc.aio.AioRpcError, address: str) -> DistlogError:
 
 def problem_of(error: grpc.aio.AioRpcError) -> str:
     """Return why a read has failed, in words that do not name the node."""
+    if isinstance(error, NodeTooOld):
+        return f"its distlog is {error.details()}: upgrade it"
     found = read_error(error, "")
     return str(getattr(found, "problem", found))
 
@@ -234,6 +236,8 @@ def _error_in_status(error: grpc.aio.AioRpcError) -> DistlogError | None:
 def _refusal(error: grpc.aio.AioRpcError, address: str) -> DistlogError | None:
     if isinstance(error, NoRoute):
         return Unreachable(address, error.details())
+    if isinstance(error, NodeTooOld):
+        return UpgradeNeeded("Clients of this version", f"{address} ({error.details()})")
     refusal = _error_in_status(error)
     if isinstance(refusal, NotRelayed):
         return Unreachable(address, f"not relayed: {refusal.problem}")

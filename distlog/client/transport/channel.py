@@ -118,6 +118,13 @@ class CallFailed(grpc.aio.AioRpcError):  # type: ignore[misc]
         self.is_sent = is_sent
 
 
+class NodeTooOld(CallFailed):
+    """The node that has answered `GetServers` is older than the previous release."""
+
+    def __init__(self) -> None:
+        super().__init__(grpc.StatusCode.FAILED_PRECONDITION, "older than 0.10.0", is_sent=False)
+
+
 class NoRoute(CallFailed):
     """A call has not reached its member, neither at the advertised address nor through an entry."""
 

@@ -33,7 +33,7 @@ from distlog.client.transport.address_book import (
     Responder,
 )
 from distlog.client.transport.attempts import is_not_relayed, problem_of, read_error
-from distlog.client.transport.channel import CallFailed, NoRoute, Stream
+from distlog.client.transport.channel import CallFailed, NodeTooOld, NoRoute, Stream
 from distlog.client.transport.connections import (
     GET_SERVERS,
     HEARTBEAT,
@@ -132,6 +132,8 @@ class MemberRoute:
         # Why that probe has failed, and which node has answered it instead of the member.
         self._probe_problem = ""
         self._other_responder: Responder | None = None
+        # Whether the node that has answered that probe is too old for this client.
+        self._is_too_old = False
         # The latest search.
         self._searching: asyncio.Task[SearchResult] | None = None
         # None if the route has no entry.
@@ -151,7 +153,7 @@ class MemberRoute:
         return is_direct or (self._relay is not None and self._relay.state is RelayState.CONFIRMED)
 
     async def prepare_stream(self) -> None:
-        """Find a way for a stream, which must open before the next await.  Raises NoRoute."""
+        """Find a way for a stream, which must open before the next await.  Raises CallFailed."""
         try:
             await self._find_way(FOR_STREAM)
         except NoRoute as failure:
@@ -233,7 +235,7 @@ class MemberRoute:
     async def _call_unrelayed(
         self, rpc: StubMethod, request: Any, settings: dict[str, Any], relay_problem: str
     ) -> Any:
-        """Try the advertised address after relaying has failed.  Raises NoRoute."""
+        """Try the advertised address after relaying has failed.  Raises CallFailed."""
         await self._await_first_probe()
         way = self._way(rpc.path)
         if way is not None and not way.entry:
@@ -246,7 +248,9 @@ class MemberRoute:
             return await self._direct.call(connection, rpc, request, settings, has_login=False)
         raise self._no_route(relay_problem)
 
-    def _no_route(self, relay_problem: str) -> NoRoute:
+    def _no_route(self, relay_problem: str) -> CallFailed:
+        if self._is_too_old:
+            return NodeTooOld()
         problem = "; ".join(filter(None, (self._probe_problem, relay_problem)))
         return NoRoute(problem, self._other_responder.response if self._other_responder else None)
 
@@ -354,11 +358,13 @@ class MemberRoute:
             self._book.proven.discard(self._member.address)
             self._probe_problem = problem_of(failure)
             self._other_responder = None
+            self._is_too_old = isinstance(failure, NodeTooOld)
         self._probed_at = self._now()
 
     def _judge(self, connection: ClientConnection, responder: Responder) -> bool:
         """Note which node has answered at the advertised address; return whether it is a proof."""
         address = self._member.address
+        self._is_too_old = False
         if self._is_proof(responder):
             self._book.proven.add(address)
             self._book.reaches_advertised |= address not in self._book.given

@@ -43,7 +43,7 @@ from distlog.client.transport.attempts import (
     first_contact_error,
     read_error,
 )
-from distlog.client.transport.channel import NoRoute
+from distlog.client.transport.channel import CallFailed, NoRoute
 from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.nodes import NodePool, RemoteNode, check_address
 from distlog.client.transport.shards import (
@@ -63,6 +63,7 @@ from distlog.errors import (
     RecordTooLarge,
     ShardUnavailable,
     Unreachable,
+    UpgradeNeeded,
     causes,
 )
 
@@ -266,7 +267,7 @@ class Routing:
         members = [each for each in self.book.members if each.address == address]
         if len(members) > 1:
             node_id = (await self._get_servers(address)).node_id
-            members = [each for each in members if node_id in ("", each.node_id)]
+            members = [each for each in members if each.node_id == node_id]
             if not members:
                 raise Unreachable(address, f"another node answers there, {node_id}")
         if members:
@@ -363,7 +364,7 @@ class Routing:
         if node.route is not None:
             try:
                 await node.route.prepare_stream()
-            except NoRoute as failure:
+            except CallFailed as failure:
                 raise read_error(failure, node.title) from None
         if not is_idle:
             self._note_use()
@@ -642,15 +643,20 @@ class Routing:
 
         Returns as soon as a majority agrees on a leader, or all nodes have answered.
         Raises Unreachable if no node of the cluster answers, and InvalidRequest if the addresses
-        belong equally to two clusters.
+        belong equally to two clusters.  Raises UpgradeNeeded if a node is too old, unless the
+        others name a leader.
         """
-        answers, problems = await self._ask(self._announced)
+        answers, errors = await self._ask(self._announced)
         if not answers:
-            answers, problems = await self._ask(self._last_resort())
+            answers, errors = await self._ask(self._last_resort())
         if not any(answers):
             self.pool.drop_foreign_connections()
+        for error in errors:
+            if isinstance(error, UpgradeNeeded) and not leader_of(answers):
+                raise error
         if not answers:
             self._check_shard()
+            problems = dict.fromkeys(str(getattr(error, "problem", error)) for error in errors)
             raise Unreachable(addresses=self.names_text, problem="; ".join(problems))
         self._is_identified = True
         self._announce(answers)
@@ -675,10 +681,12 @@ class Routing:
             with contextlib.suppress(DistlogError):
                 await self._shared.run("learn", self.ask_all)
 
-    async def _ask(self, targets: Sequence[NameOrAddress]) -> tuple[list[list[Server]], list[str]]:
+    async def _ask(
+        self, targets: Sequence[NameOrAddress]
+    ) -> tuple[list[list[Server]], list[DistlogError]]:
         self.pool.check_use()
         answers: dict[MemberName, log_pb2.GetServersResponse] = {}
-        problems: list[str] = []
+        errors: list[DistlogError] = []
         votes: Counter[str] = Counter()
 
         async def ask(target: NameOrAddress) -> tuple[MemberName, log_pb2.GetServersResponse]:
@@ -690,7 +698,7 @@ class Routing:
                 try:
                     name, response = await answered
                 except DistlogError as error:
-                    problems.append(str(getattr(error, "problem", error)))
+                    errors.append(error)
                     continue
                 answers[name] = response
                 votes.update(
@@ -712,8 +720,8 @@ class Routing:
             try:
                 servers.append(self._record_response(name, response))
             except Unreachable as error:
-                problems.append(error.problem)
-        return servers, list(dict.fromkeys(problems))
+                errors.append(error)
+        return servers, errors
 
     def _choose_cluster(
         self, answers: Mapping[MemberName, log_pb2.GetServersResponse], *, is_complete: bool
@@ -822,8 +830,7 @@ class Routing:
         self, name: MemberName, response: log_pb2.GetServersResponse
     ) -> list[Server]:
         """Store a node's answer and return the members in it.  Raises the errors of `servers`."""
-        # A node without a cluster id is accepted: it has not joined yet, or its version does not
-        # send one.
+        # A node without a cluster id is accepted: it has not joined yet.
         self.cluster_id = self.cluster_id or response.cluster_id
         if response.cluster_id not in ("", self.cluster_id):
             if self.shard != CONTROLLER and is_authoritative(response):

@@ -364,7 +364,7 @@ async def test_copied_offset_keeps_its_partition() -> None:
             assert (copied, copied.partition) == (record, 1)
 
 
-# --- Nodes that do not know partitions ---
+# --- A node that answers for another partition ---
 
 
 async def test_response_for_wrong_partition_stops_writes() -> None:

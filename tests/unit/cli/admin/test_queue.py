@@ -1,6 +1,5 @@
 """`distlog queue`, and queues in `distlog group` and `distlog doctor`, with a real node."""
 
-import io
 import json
 from types import SimpleNamespace
 
@@ -8,10 +7,8 @@ import pytest
 
 from distlog import SyncClient
 from distlog.api.log.v1 import log_pb2_grpc
-from distlog.cli.admin import queue
 from distlog.cli.main import main
 from distlog.errors import UpgradeNeeded
-from distlog.testing import node
 
 
 def test_life_of_a_queue(distlog, capsys):
@@ -107,33 +104,7 @@ def test_actions_on_jobs(distlog, capsys):
     assert "warning" not in said("topic", "configure", name, "--partitions", "3")
 
 
-class Keyboard(io.StringIO):
-    def isatty(self):
-        return True
-
-
-@pytest.fixture
-def new_node():
-    with node() as started:
-        yield started
-
-
-@pytest.mark.slow
-def test_terminal_asks_before_the_level_rises(new_node, capsys, monkeypatch):
-    def run(typed, *arguments):
-        monkeypatch.setattr("sys.stdin", Keyboard(typed))
-        code = main(["queue", *arguments, "--server", new_node.address])
-        return code, "cluster level" in capsys.readouterr().out
-
-    monkeypatch.setattr(queue, "is_terminal", lambda _stream: True)
-    assert run("", "configure", "q") == (0, False)
-    assert run("no", "configure", "q", "distlog.pause.enable=true") == (1, True)
-    assert run("no", "pause", "q") == (1, True)
-    assert run("yes", "pause", "q") == (0, True)
-    assert run("", "pause", "q") == (0, False)
-
-
-def test_older_leader_needs_an_upgrade(distlog, monkeypatch):
+def test_unknown_call_needs_an_upgrade(distlog, monkeypatch):
     def stub(channel):
         return SimpleNamespace(
             ListQueues=channel.unary_unary("/log.v1.Later/ListQueues", lambda _: b"")

@@ -248,9 +248,6 @@ def test_one_record_may_be_larger_than_a_batch() -> None:
         (("fsync", "fsync", "fsync"), "fsync"),
         (("os", "os", "os"), "os"),
         (("os", "fsync", "os"), "mixed"),
-        # An older node reports no durability, and always syncs.
-        (("", "", ""), "fsync"),
-        (("os", "", "os"), "mixed"),
     ],
 )
 async def test_report_shows_durability_of_nodes(of_nodes: tuple[str, ...], reported: str) -> None:

@@ -63,11 +63,8 @@ async def test_reader_leaves_a_silent_stream(server, *, monkeypatch, moment):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("case", ["idle", "older node"])
 @run_by(serve)
-async def test_reader_keeps_a_live_stream(server, *, monkeypatch, case):
-    if case == "older node":
-        monkeypatch.setattr(consume, "heartbeats", consume.contextlib.nullcontext)
+async def test_reader_keeps_a_live_stream(server):
     failures = []
     async with client_at(server, failures) as client, client.consume() as records:
         waiting = asyncio.ensure_future(anext(records))
