@@ -1,5 +1,5 @@
 # Scrapes the three nodes of the Procfile, and stores the samples in data/prometheus (`make clean` removes them):
-#     prometheus --config.file=deploy/prometheus/prometheus.yml --storage.tsdb.path=data/prometheus
+#     prometheus --config.file=deploy/prometheus/prometheus.yml --storage.tsdb.path=data/prometheus --web.listen-address=127.0.0.1:9090
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import signal
+import ssl
 import subprocess
 import sysconfig
 import tomllib
@@ -15,8 +16,11 @@ import pytest
 
 from distlog.node import serve
 from distlog.node.config import load
+from distlog.node.console_port import console_skips_client_certificates, others_need_certificates
+from distlog.node.security_setup import reached_by
+from tests.support.authorities import Pki
 from tests.support.command_lines import read_settings
-from tests.support.process_cluster import random_host, until
+from tests.support.process_cluster import TIMEOUT_S, random_host, until
 from tests.support.prometheus import get
 from tests.system.conftest import MakeCluster
 from tests.system.deploy.containers import DEPLOY, Run
@@ -100,6 +104,9 @@ def test_command_and_example_settings_are_valid() -> None:
     assert config.node_id == "n1"
     assert config.data_dir == "/var/lib/distlog/n1"
     assert config.expect == 3
+    assert reached_by(config) != "anybody"
+    assert others_need_certificates(config)
+    assert not console_skips_client_certificates(config), "the node would warn at each start"
     assert len(config.join or ()) == 3
     assert config.advertise in (config.join or ())
 
@@ -117,6 +124,8 @@ async def test_node_starts_waits_and_stops_like_unit(
     for name, address in hosts.items():
         assert name in settings
         settings = settings.replace(name, address)
+    pki = Pki(tmp_path / "pki")
+    settings = settings.replace("/etc/distlog/", f"{pki.directory}/")
     placed = tmp_path / "n1.toml"
     placed.write_text(settings, "utf-8")
     (serve, *arguments) = start_of("n1", placed).arguments
@@ -126,9 +135,15 @@ async def test_node_starts_waits_and_stops_like_unit(
     assert str(node.data_dir) in node.arguments
     node.variables = {"DISTLOG_HTTP_LISTEN": node.http_address}
     cluster.start("n1")
+    assert await node.wait_for_exit(TIMEOUT_S) == 2
+    assert "--tls-" in node.says()
+    pki.node("n1", hosts=[node.host])
+    cluster.start("n1")
+    context = ssl.create_default_context(cafile=pki.ca)
 
     async def waits() -> bool:
-        return (await get(node.http_address, "/readyz"))[1].startswith("not ready: forming: ")
+        _, text = await get(node.http_address, "/readyz", context)
+        return text.startswith("not ready: forming: ")
 
     await until(waits, "it waits for the others", describe=cluster.describe)
     node.signal(signal.Signals[value("KillSignal")])
