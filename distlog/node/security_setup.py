@@ -142,6 +142,7 @@ def make_authorization(
             is_encrypted=is_encrypted,
             allows_anonymous=config.allow_anonymous,
             takes_certificates=is_encrypted and config.client_certificates == REQUIRED,
+            needs_certificates=others_need_certificates(config),
         ),
         DiskFileReader(),
         AuditLog(lines, audit_worker, SystemClock(), time_text),

@@ -69,10 +69,14 @@ class Authorizer:
         return cls(PolicyEnforcer(NO_POLICY))
 
     @property
+    def lacks_rules(self) -> bool:
+        """Tell whether the node knows that there are no rules."""
+        return self._decider is not None and self._decider.is_empty and not self.is_behind
+
+    @property
     def is_open(self) -> bool:
         """Tell whether there are no rules and everybody, even anonymous, may do everything."""
-        is_empty = self._decider is not None and self._decider.is_empty
-        return is_empty and not self.is_behind and not self._needs_login
+        return self.lacks_rules and not self._needs_login
 
     @property
     def needs_login(self) -> bool:

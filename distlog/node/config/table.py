@@ -373,8 +373,8 @@ class ServeConfig:
     allow_anonymous: bool = setting(
         SWITCH,
         False,
-        "with --tls-cert, users and no rules: let clients with neither a certificate nor a "
-        "password do everything",
+        "with --tls-cert and no rules: let clients with neither a certificate nor a password do "
+        "everything",
     )
     insecure_passwords: bool = setting(
         SWITCH,

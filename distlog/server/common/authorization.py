@@ -43,8 +43,8 @@ FILE_INTERVAL_S = 1.0
 CATCH_UP_TIMEOUT_S = 5.0
 CATCH_UP_PAUSE_S = 0.05
 OPEN_WARNING = (
-    "there is no policy, so every client may do everything: to restrict access, begin with "
-    "`distlog acl add NAME administer '*'`"
+    "there is no policy, so every admitted client may do everything: to restrict access, begin "
+    "with `distlog acl add NAME administer '*'`"
 )
 TWO_POLICIES = (
     "the cluster has a replicated policy, but this node was given a policy file: remove the "
@@ -68,12 +68,15 @@ class AuthorizationSettings:
     node_name: str = ""
     # Whether other machines can connect.
     is_reachable: bool = False
-    # Whether the ports use TLS.  If so, anonymous clients are shut out as soon as a user exists,
+    # Whether the ports use TLS.  If so, a cluster without rules gives anonymous clients no right,
     # unless `allows_anonymous` is set.
     is_encrypted: bool = False
     allows_anonymous: bool = False
     # Whether gRPC clients show a certificate.
     takes_certificates: bool = False
+    # Whether all gRPC and Kafka clients must show one.  A client is then anonymous only if its
+    # certificate has no usable name, and it keeps its rights until a user exists.
+    needs_certificates: bool = False
 
 
 class Authorization:
@@ -106,8 +109,11 @@ class Authorization:
         )
         # The ports open before `start`.
         self.authorizer.staleness = policy.closed_because
-        if logins is not None and settings.is_encrypted and not settings.allows_anonymous:
-            follow_users(logins, self.authorizer)
+        if settings.is_encrypted and not settings.allows_anonymous:
+            if settings.needs_certificates and logins is not None:
+                follow_users(logins, self.authorizer)
+            else:
+                self.authorizer.require_login(True)
         self.gate = Gate(self.authorizer, audit, random_bytes, self._is_node, logins)
         self._tasks: list[asyncio.Task[None]] = []
         self._has_warned = False
@@ -208,7 +214,9 @@ class Authorization:
         self._name_warnings = warnings
 
     def _warn_if_open(self) -> None:
-        if self.authorizer.is_open and self._settings.is_reachable and not self._has_warned:
+        # A token has no right without a rule.
+        is_open = self.authorizer.lacks_rules and self.gate.tokens is None
+        if is_open and self._settings.is_reachable and not self._has_warned:
             self._has_warned = True
             logger.warning(OPEN_WARNING)
 

@@ -63,10 +63,12 @@ async def test_kafka_tools_manage_users_and_acls(make_cluster: MakeCluster, tmp_
 async def test_cluster_may_use_only_passwords(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(["n1"], "--client-certificates", "none")
     certified, kafka_address = await secured(cluster, tmp_path)
-    cluster.start()
     password = tmp_path / "password"
     password.touch(0o600)
     password.write_text("secret")
+    cluster["n1"].arguments += ["--acl-administrators", "first"]
+    cluster["n1"].arguments += ["--acl-administrators-password-file", str(password)]
+    cluster.start()
     ca = "--tls-ca", certified.ca
     server = "--server", cluster.addresses
     login = "--user", "root", "--password-file", str(password)
@@ -74,8 +76,9 @@ async def test_cluster_may_use_only_passwords(make_cluster: MakeCluster, tmp_pat
     async def say(*arguments: str, given: bytes | None = None) -> Finished:
         return await run(*arguments, *server, *ca, given=given)
 
-    # Without rules and users, anonymous clients may do everything.
-    added = await say("user", "add", "root", "--new-password-file", str(password))
+    adding = "user", "add", "root", "--new-password-file", str(password)
+    assert "'anonymous' may not administer" in (await say(*adding)).errors
+    added = await say(*adding, "--user", "first", "--password-file", str(password))
     assert added.status == 0, added.errors
     assert "'anonymous' may not administer" in (await say("user", "list")).errors
     first = await say("acl", "add", "root", "*", "*", *login)

@@ -1,10 +1,12 @@
-"""With TLS and a user, an anonymous client gets only the calls that need no permission."""
+"""With TLS, an anonymous client gets only the calls that need no permission."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import grpc
@@ -15,7 +17,7 @@ from distlog.base.runtime import ThreadWorker
 from distlog.security.files import DiskFileReader
 from distlog.security.logins import Logins
 from distlog.security.policy import Action, Permission, Policy
-from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from distlog.server.common.authorization import OPEN_WARNING, Authorization, AuthorizationSettings
 from distlog.server.common.gate import NoAudit
 from distlog.state.commands import ChangeQuota
 from distlog.state.quotas import QuotaEntity
@@ -29,6 +31,7 @@ from tests.unit.security.operation_calls import CALLS, LISTED, NAME, Ports, is_d
 
 # With certificates no task watches for a lockout, which the end of the gRPC port would wait for.
 TLS = AuthorizationSettings(is_encrypted=True, takes_certificates=True)
+ONLY_CERTIFICATES = replace(TLS, needs_certificates=True)
 
 
 class ClosableAudit(NoAudit):
@@ -105,10 +108,31 @@ async def test_anonymous_clients_need_rule_or_setting(
 
 
 @run_by(on_node)
-async def test_first_user_ends_streams_and_last_one_opens_again(node: OneNode) -> None:
+async def test_anonymous_rights_do_not_depend_on_users(node: OneNode) -> None:
+    async with authorized(node, TLS) as authorization:
+        is_allowed = partial(authorization.authorizer.is_allowed, action=Action.PRODUCE, topic=NAME)
+        assert not is_allowed("")
+        node.add_user("alice", "a password")
+        assert not is_allowed("")
+        await node.log.users.remove("alice")
+        assert not is_allowed("")
+        assert not authorization.gate.admits_all
+        assert is_allowed("admin"), "a certificate still needs no rule"
+
+
+@run_by(on_node)
+async def test_tls_node_warns_of_missing_rules(
+    node: OneNode, *, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with authorized(node, replace(TLS, is_reachable=True)):
+        assert caplog.messages == [OPEN_WARNING]
+
+
+@run_by(on_node)
+async def test_nameless_certificate_has_rights_until_first_user(node: OneNode) -> None:
     await node.append(b"one")
     async with (
-        authorized(node, TLS) as authorization,
+        authorized(node, ONLY_CERTIFICATES) as authorization,
         grpc_serving.serving(node, gate=authorization.gate) as port,
     ):
         log: Any = log_pb2_grpc.LogStub(port.channel)
