@@ -658,6 +658,21 @@ tests:
             exp_annotations:
               summary: "the certificate of n1 has expired, so new connections fail"
               runbook: docs/operate/alerts.md#distlogcertificateexpired
+  - name: NamesWithheld
+    interval: 1m
+    input_series:
+      - {series: 'distlog_names_withheld{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'distlog_ready{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'distlog_names_withheld{job="distlog", instance="n2"}', values: '1x10'}
+      - {series: 'distlog_ready{job="distlog", instance="n2"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: DistlogNamesWithheld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, instance: n1}
+            exp_annotations:
+              summary: "n1 withholds the metrics of topics and groups from Prometheus"
+              runbook: docs/operate/alerts.md#distlognameswithheld
   - name: LoggedErrors
     interval: 1m
     input_series:
@@ -868,6 +883,8 @@ tests:
         alertname: DistlogJournalFull
       - eval_time: 30m
         alertname: DistlogCertificateExpires
+      - eval_time: 30m
+        alertname: DistlogNamesWithheld
       - eval_time: 30m
         alertname: DistlogLoggedErrors
       - eval_time: 30m

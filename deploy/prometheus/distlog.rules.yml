@@ -356,6 +356,16 @@ groups:
         annotations:
           summary: "the certificate of {{ $labels.instance }} has expired, so new connections fail"
           runbook: docs/operate/alerts.md#distlogcertificateexpired
+      - alert: DistlogNamesWithheld
+        # A new node withholds the names until it knows the rules.
+        expr: >-
+          distlog_names_withheld == 1 and distlog_ready == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} withholds the metrics of topics and groups from Prometheus"
+          runbook: docs/operate/alerts.md#distlognameswithheld
       - alert: DistlogLoggedErrors
         expr: >-
           sum by (job, namespace, release, instance) (increase(distlog_log_messages_total{level=~"error|critical"}[10m])) > 0

@@ -20,6 +20,7 @@ from distlog.node.console_port import (
     others_need_certificates,
 )
 from distlog.node.monitoring.collector import SecurityCounters
+from distlog.node.monitoring.scrapers import Scrapers
 from distlog.security.audit import AuditLog
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
@@ -113,6 +114,21 @@ def security_counters(
     by_port = {"peer": networks.peers, "http": networks.monitoring, "kafka": networks.kafka}
     secured = {port: each for port, each in by_port.items() if isinstance(each, TlsNetwork)}
     return SecurityCounters(credentials, secured, authorization)
+
+
+def scraper_check(
+    config: ServeConfig,
+    log: ReplicatedLog,
+    authorization: Authorization,
+    credentials: Credentials | None,
+) -> Callable[[bytes], bool] | None:
+    """Return who may see names on the monitoring port, by certificate; None: everybody."""
+    if credentials is None or config.http_open:
+        return None
+    scrapers = Scrapers(
+        log.policy, authorization.authorizer, credentials, config.tls_peer_name, SystemClock()
+    )
+    return scrapers.may_see_names
 
 
 def make_authorization(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from distlog.errors import NoLeader
 from distlog.security.enforcer import Enforcer, PolicyEnforcer
-from distlog.security.policy import NO_POLICY, Action, Policy, Rule, named_kind
+from distlog.security.policy import ANY, NO_POLICY, Action, Policy, Rule, named_kind
 from distlog.security.subject import ANONYMOUS, NO_GROUPS, TOKEN_NAMES, Groups
 
 # How many decisions to cache, at about 300 bytes each.  The oldest is dropped first.
@@ -143,6 +143,20 @@ class Authorizer:
                 del self._answers[next(iter(self._answers))]
             self._answers[question] = response
         return response
+
+    def may_monitor(self, subject: str) -> bool:
+        """Tell whether `subject` may describe the cluster, by the last rules that the node knows.
+
+        A node that lags or has no leader needs its monitoring most.
+        """
+        decider = self._decider
+        if subject in self.administrators:
+            return True
+        if decider is None:
+            return False
+        if decider.is_empty:
+            return subject != ANONYMOUS or not self._needs_login
+        return decider.decide(subject, Action.DESCRIBE, ANY)
 
     def topics(self, subject: str, action: Action, groups: Groups = NO_GROUPS) -> Iterator[str]:
         """Yield topic patterns that may allow `action` for `subject`.

@@ -28,6 +28,11 @@ LOOPBACK = ("localhost", "127.0.0.1")
 NODE_NAME = "URI:distlog://node/{node}"
 
 
+def der_of(paths: TlsPaths) -> bytes:
+    """Return a certificate as TLS shows it."""
+    return x509.load_pem_x509_certificate(Path(paths.cert).read_bytes()).public_bytes(Encoding.DER)
+
+
 class Pki:
     """One CA, and the files of the certificates that it has signed."""
 

@@ -125,7 +125,7 @@ serviceMonitor:
   labels: {}
   # With TLS: the client certificate and the CA for Prometheus, in a secret in this namespace.
   tls:
-    # Empty: the nodes' secret, which must then hold one certificate for all nodes.
+    # Empty: the nodes' secret, which must then hold one certificate for all nodes.  Any other subject needs `describe` on cluster:*.
     secretName: ""
     # The keys in the secret.  Empty: the same as for the nodes.
     certKey: ""

@@ -154,8 +154,8 @@ class ServeConfig:
     http_open: bool = setting(
         SWITCH,
         False,
-        "with --tls-cert: serve /metrics and /status to clients without a certificate, too; "
-        "/livez and /readyz never need one",
+        "with --tls-cert: serve all of /metrics and /status to everybody, whatever the rules say; "
+        "/livez and /readyz never need a certificate",
     )
     console_listen: Address | None = setting(  # noqa: RUF009 (its values are immutable)
         ADDRESS_OR_NONE,

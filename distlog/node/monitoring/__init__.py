@@ -4,6 +4,7 @@
     metrics   the table of all metrics, from which docs/operate/metrics.md is generated
     collector reads the values of all metrics from a node
     labels    chooses the groups and queues that get their own series
+    scrapers  decides who sees the names of topics, groups and subjects
     shard_lags  fetches from shard 0 the offsets that a data shard needs for the lag of groups
 
 Invariants
@@ -16,8 +17,7 @@ Invariants
   number is shown.
 - Each node has its own registry, so that several nodes fit into one process.
 - With certificates, everybody can read the health of a node, because probes have no certificate.
-  The other pages need one.
+  The other pages need one, and show names only as the access rules allow.
 
-Deliberately absent: anything that changes a node.  The access rules do not apply to these pages,
-because a node that does not know the rules yet needs monitoring most.
+Deliberately absent: anything that changes a node.
 """

@@ -63,6 +63,8 @@ TOPIC_COUNT_MAX = 100
 # How many of the other topics to read per request.
 REFRESH_COUNT = 250
 PEER_COUNTED = {"bytes_sent", "bytes_received", "frames_sent", "frames_received"}
+# The labels whose values the access rules protect.
+NAMING_LABELS = frozenset({"topic", "group", *metrics.CLIENT})
 
 Labels = tuple[str, ...]
 
@@ -267,6 +269,20 @@ class ShardLabel(Collector):
             yield family
 
 
+class WithoutNames(Collector):
+    """Leaves out the metrics that name topics, groups or clients, and reports that it does."""
+
+    def __init__(self, collector: Collector) -> None:
+        self._collector = collector
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self._collector.collect():
+            if family.name == "distlog_names_withheld":
+                family.samples = [each._replace(value=1) for each in family.samples]
+            if all(NAMING_LABELS.isdisjoint(each.labels) for each in family.samples):
+                yield family
+
+
 def _node(samples: MetricSamples, sources: MetricSources) -> None:
     log = sources.node.replicated_log
     readiness = log.readiness()
@@ -284,6 +300,7 @@ def _node(samples: MetricSamples, sources: MetricSources) -> None:
 def _security(samples: MetricSamples, security: SecurityCounters) -> None:
     certificates = security.certificates
     decisions = security.decisions
+    samples.put("names_withheld", 0)
     if certificates is not None:
         own_s, authorities_s = certificates.expires_at_s
         samples.put("certificate_expiry_timestamp_seconds", own_s)

@@ -123,6 +123,11 @@ CHAPTERS = (
                 "action",
                 "outcome",
             ),
+            _gauge(
+                "names_withheld",
+                "1 if this page lacks the metrics with the labels topic, group or subject, because "
+                "the scraper may not describe the cluster.",
+            ),
             _counter(
                 "logins",
                 "Logins with a password or a token: accepted; refused, because it was wrong; "

@@ -26,16 +26,14 @@ from distlog.node.monitoring.collector import (
     NodeCollector,
     SecurityCounters,
     ShardLabel,
+    WithoutNames,
 )
 from distlog.node.self_report import ProcessFacts
 from distlog.server.http.hosts import HostNames
 from distlog.server.http.listener import HttpLimits, HttpServer
-from distlog.server.http.monitoring import JSON, MonitoringApp, Page, text_page
+from distlog.server.http.monitoring import JSON, GuardedPages, MonitoringApp, Page, text_page
 
 UNAVAILABLE = 503
-# These pages need a certificate, because they name topics, nodes and addresses.
-# Probes have no certificate, and need only the other pages.
-GUARDED = frozenset({"/metrics", "/status"})
 
 
 class Monitor:
@@ -48,7 +46,7 @@ class Monitor:
         *,
         with_process: bool = True,
         security: SecurityCounters | None = None,
-        is_open: bool = False,
+        may_see_names: Callable[[bytes], bool] | None = None,
         kafka: KafkaCounters | None = None,
         spans: SpanCounts | None = None,
         limits: HttpLimits | None = None,
@@ -60,7 +58,8 @@ class Monitor:
                 tracing.
             with_process: Report the memory and CPU time of the process, which has only this
                 node.
-            is_open: Serve all pages without a certificate, also on encrypted connections.
+            may_see_names: As in `GuardedPages`.  None: everybody gets all pages whole, also on
+                encrypted connections.
         """
         self._process = process
         self._node = process.node
@@ -80,11 +79,21 @@ class Monitor:
         shard = self._node.replicated_log.shards.number
         for each in collectors:
             self.registry.register(ShardLabel(each, shard) if shard != CONTROLLER else each)
-        pages = pages_of(self, self.exposition)
+        pages = {
+            "/livez": lambda: livez(self),
+            "/readyz": lambda: readyz(self),
+            "/metrics": lambda: _metrics(self),
+            "/status": lambda: status(self),
+        }
+        # Probes have no certificate, and need only the other pages.
+        without_names = {
+            "/metrics": lambda: _metrics(self, with_names=False),
+            "/status": lambda: status(self, with_names=False),
+        }
         self._app = MonitoringApp(
             pages,
             process.clock,
-            () if is_open else GUARDED,
+            GuardedPages(without_names, may_see_names) if may_see_names else None,
             catch_up=self._node.replicated_log.reads.await_commit,
         )
         self._server = HttpServer(self._app, limits)
@@ -105,9 +114,10 @@ class Monitor:
         """Close the port."""
         self._server.stop()
 
-    def exposition(self) -> tuple[bytes, str]:
+    def exposition(self, *, with_names: bool = True) -> tuple[bytes, str]:
         """Return the metrics as text, and their media type."""
-        return generate_latest(self.registry), CONTENT_TYPE_LATEST
+        collector = self.registry if with_names else WithoutNames(self.registry)
+        return generate_latest(collector), CONTENT_TYPE_LATEST
 
     # --- The content of the pages ---------------------------------------------------------------
 
@@ -169,22 +179,6 @@ def _summary(topic: TopicDescription) -> dict[str, Any]:
 # --- The pages ------------------------------------------------------------------------------------
 
 
-def pages_of(
-    node: Monitor, exposition: Callable[[], tuple[bytes, str]]
-) -> dict[str, Callable[[], Page]]:
-    """Return the functions that generate the pages of a node.
-
-    Args:
-        exposition: The metrics, and their media type.
-    """
-    return {
-        "/livez": lambda: livez(node),
-        "/readyz": lambda: readyz(node),
-        "/metrics": lambda: _metrics(exposition),
-        "/status": lambda: status(node),
-    }
-
-
 def livez(node: Monitor) -> Page:
     """Tell whether the process is alive.  A response already shows that its event loop runs."""
     if node.failure:
@@ -204,7 +198,7 @@ def readyz(node: Monitor) -> Page:
     return text_page(readiness.text, 200 if readiness.is_ready else UNAVAILABLE)
 
 
-def status(node: Monitor) -> Page:
+def status(node: Monitor, *, with_names: bool = True) -> Page:
     """Return the status of the node, and what it knows about the others, without asking them."""
     readiness = node.readiness()
     shown = {
@@ -214,9 +208,13 @@ def status(node: Monitor) -> Page:
         **dataclasses.asdict(node.status()),
         **node.extras(),
     }
+    if not with_names:
+        # The texts of problems may name anything.
+        del shown["topics"], shown["last_problems"], shown["scrub"]["damaged"]
+        shown["names_withheld"] = True
     return Page(json.dumps(shown, indent=2).encode() + b"\n", content_type=JSON)
 
 
-def _metrics(exposition: Callable[[], tuple[bytes, str]]) -> Page:
-    body, content_type = exposition()
+def _metrics(node: Monitor, *, with_names: bool = True) -> Page:
+    body, content_type = node.exposition(with_names=with_names)
     return Page(body, content_type=content_type)

@@ -1,12 +1,13 @@
 """The application of the monitoring port: a few generated pages, for GET and HEAD.
 
-With TLS, some pages need a client certificate.
+With TLS, some pages need a client certificate, and have a second version without names.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping
+import ssl
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from starlette.requests import Request
@@ -42,6 +43,16 @@ def text_page(text: str, status: int = 200) -> Page:
     return Page(f"{text}\n".encode(), status)
 
 
+@dataclass(frozen=True, slots=True)
+class GuardedPages:
+    """The pages that name topics, groups or subjects."""
+
+    # The function that generates each page without these names, by path.
+    without_names: Mapping[str, Callable[[], Page]]
+    # Tells whether the holder of a certificate, in DER, gets the whole pages.
+    may_see_names: Callable[[bytes], bool]
+
+
 class MonitoringApp:
     """An ASGI application."""
 
@@ -49,7 +60,7 @@ class MonitoringApp:
         self,
         pages: Mapping[str, Callable[[], Page]],
         clock: Clock,
-        guarded: Collection[str] = (),
+        guarded: GuardedPages | None = None,
         page_age_max_s: float = PAGE_AGE_MAX_S,
         catch_up: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
@@ -57,7 +68,7 @@ class MonitoringApp:
 
         Args:
             pages: The function that generates each page, by path.  These functions must be fast.
-            guarded: Paths that need a client certificate on encrypted connections.
+            guarded: The pages that need a client certificate on encrypted connections.
             catch_up: Brings the node's state up to date before a page.  It must be fast too.
         """
         self._pages = pages
@@ -67,8 +78,8 @@ class MonitoringApp:
         self._catch_up = catch_up
         # The names that `Host` may have; None allows any name.
         self.host_names: HostNames | None = None
-        # The last generated version of each page, with its time.
-        self._made: dict[str, tuple[float, Page]] = {}
+        # The last result of each function that generates a page, with its time.
+        self._made: dict[Callable[[], Page], tuple[float, Page]] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope)
@@ -88,8 +99,7 @@ class MonitoringApp:
         else:
             if self._catch_up is not None:
                 await self._catch_up()
-            lacks_certificate = tls is not None and tls.getpeercert(True) is None
-            page = self._page(scope["path"], lacks_certificate=lacks_certificate)
+            page = self._page(scope["path"], tls)
         headers["content-type"] = page.content_type
         await Response(page.body, page.status, headers)(scope, receive, send)
 
@@ -99,14 +109,19 @@ class MonitoringApp:
             return ""
         return host_problem(header, self.host_names)
 
-    def _page(self, path: str, *, lacks_certificate: bool) -> Page:
+    def _page(self, path: str, tls: ssl.SSLObject | None) -> Page:
         make = self._pages.get(path)
         if make is None:
             return text_page(f"no such page; use one of {', '.join(self._pages)}", 404)
-        if lacks_certificate and path in self._guarded:
-            return text_page(CERTIFICATE_NEEDED, 403)
+        guarded = self._guarded
+        if tls is not None and guarded is not None and path in guarded.without_names:
+            certificate = tls.getpeercert(True)
+            if certificate is None:
+                return text_page(CERTIFICATE_NEEDED, 403)
+            if not guarded.may_see_names(certificate):
+                make = guarded.without_names[path]
         now = self._clock.monotonic()
-        made_at, page = self._made.get(path, (float("-inf"), None))
+        made_at, page = self._made.get(make, (float("-inf"), None))
         if page is None or now - made_at >= self._page_age_max_s:
             try:
                 page = make()
@@ -116,5 +131,5 @@ class MonitoringApp:
                     path,
                 )
                 return text_page("internal error: the log of the node has the details", 500)
-            self._made[path] = (now, page)
+            self._made[make] = (now, page)
         return page

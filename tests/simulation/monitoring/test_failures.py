@@ -17,16 +17,20 @@ from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import Overloaded
 from distlog.node import limit_fills
 from distlog.node.monitoring import group_troubles
+from distlog.node.monitoring.scrapers import Scrapers
 from distlog.records.partitions import TopicPartition
+from distlog.security.authorizer import Authorizer
 from distlog.security.files import DiskFileReader
+from distlog.security.policy import Permission
 from distlog.security.tls import Credentials
+from distlog.server.common.authorization import follow_policy
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.configs import MIRROR_SYNCED
 from tests.compat.kafka_parity.scenarios import producing
 from tests.simulation.monitoring.watched import watching
 from tests.simulation.object_store.replays import MemoryStore
 from tests.simulation.shards.kafka_producer import Producer
-from tests.support.authorities import Pki
+from tests.support.authorities import NODE_NAME, Pki, der_of
 from tests.support.kafka_batches import kafka_batch
 from tests.support.mirrored import MIRROR_CONFIGS, batches_of, record_at, request_of
 from tests.support.prometheus import needs_prometheus
@@ -345,6 +349,26 @@ async def test_certificate_that_expires(watched, *, tmp_path):
     await watched.minutes(10)
     delays = {"CertificateExpires n1": 0, "CertificateExpired n1": 3, "NodeDown n1": 4}
     expect(watched, delays | {"NoLeader": 4}, ended={"CertificateExpires n1"})
+
+
+@run_by(watching)
+async def test_first_rule_forgets_prometheus(watched, *, tmp_path):
+    pki = Pki(tmp_path)
+    certificate = der_of(pki.client("prometheus"))
+    policy = watched.log.policy
+    authorizer = Authorizer()
+    await follow_policy(policy, authorizer, is_strict=True)
+    credentials = pki.credentials(pki.node("n1"))
+    scrapers = Scrapers(policy, authorizer, credentials, NODE_NAME, watched.shards[0]["n1"].clock)
+    watched.shows_names = lambda _: scrapers.may_see_names(certificate)
+    await watched.minutes(7)
+    await policy.change([Permission("admin", "*", "*")], [])
+    watched.fails_now()
+    await watched.minutes(7)
+    expect(watched, {"NamesWithheld n1": 6})
+    await policy.change([Permission("prometheus", "cluster:*", "describe")], [])
+    await watched.minutes(1)
+    expect(watched, {"NamesWithheld n1": 6}, ended={"NamesWithheld n1"})
 
 
 async def standby(watched):

@@ -82,6 +82,8 @@ class Watched:
         self.kafka = None
         # By machine, for those that have certificates.
         self.credentials = {}
+        # Tells whether a machine shows Prometheus the names of topics and groups.
+        self.shows_names = lambda machine: True
         self.epoch_ms = SystemClock().wall_ms()
         self._monitors = {}
         # Series -> minute -> value.
@@ -125,7 +127,8 @@ class Watched:
             is_up = machine.node is not None and is_trusted
             self._series[f"up{{{target}}}"][self._minute] = int(is_up)
             if is_up:
-                self._add_page(self._monitor(machine).exposition()[0].decode(), target)
+                page, _ = self._monitor(machine).exposition(with_names=self.shows_names(machine))
+                self._add_page(page.decode(), target)
 
     def _monitor(self, machine):
         if machine.node not in self._monitors:

@@ -31,6 +31,7 @@ from tests.support.process_cluster import (
     tls_flags,
     until,
 )
+from tests.support.prometheus import get
 from tests.system import commands
 from tests.system.certificates import CLIENT, PROBE, certs, secured
 from tests.system.conftest import MakeCluster
@@ -278,3 +279,39 @@ async def test_node_with_wrong_certificate_does_not_start(
     assert started.status == 2
     assert "other nodes would refuse this node" in started.complaint
     assert "it needs the name URI:distlog://node/n2 (--tls-peer-name)" in started.complaint
+
+
+async def test_monitoring_pages_obey_the_rules(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster(["n1"])
+    node = cluster["n1"]
+    node.arguments += ["--http-listen", node.http_address]
+    await secured(cluster, tmp_path)
+
+    async def pages(name: str) -> str:
+        context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+        context.load_cert_chain(tmp_path / f"{name}.pem", tmp_path / f"{name}.key")
+        answers = [await get(node.http_address, path, context) for path in ("/metrics", "/status")]
+        assert [status for status, _ in answers] == [200, 200]
+        return "".join(text for _, text in answers)
+
+    async def shows_names(name: str) -> bool:
+        text = await pages(name)
+        return all(each in text for each in ('topic="secret', 'group="secret', '"name": "secret'))
+
+    flags = "--server", node.address, *tls_flags(tmp_path, CLIENT)
+    async with Client(node.address, credentials=cluster.credentials) as client:
+        await client.create_topic("secret-topic")
+        await client.reset_group("secret-group", "earliest", topic="secret-topic")
+    await until(lambda: shows_names(PROBE), "every certificate sees the names without rules")
+    assert (await commands.run("acl", "add", CLIENT, "*", "*", *flags)).status == 0
+    # The node warns of this name, and /status has its warnings.
+    assert (await commands.run("acl", "add", "secret*", "consume", "t", *flags)).status == 0
+    assert await shows_names("n1")
+    text = await pages(PROBE)
+    assert "secret" not in text
+    assert "distlog_names_withheld 1.0\n" in text
+    assert "distlog_ready 1.0\n" in text
+    assert '"names_withheld": true' in text
+    assert (await commands.run("acl", "add", PROBE, "describe", "cluster:*", *flags)).status == 0
+    assert await shows_names(PROBE)
+    assert "distlog_names_withheld 0.0\n" in await pages(PROBE)

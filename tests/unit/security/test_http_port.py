@@ -13,13 +13,12 @@ import pytest
 import uvloop
 
 from distlog.base.runtime import SystemClock, TcpNetwork
-from distlog.node.monitoring.monitor import GUARDED
 from distlog.security import network as tls_network
 from distlog.security.certificates import TlsPaths
 from distlog.security.network import HTTP, TlsNetwork
 from distlog.security.tls import Credentials
 from distlog.server.http.listener import HttpServer
-from distlog.server.http.monitoring import MonitoringApp, text_page
+from distlog.server.http.monitoring import GuardedPages, MonitoringApp, text_page
 from tests.support.authorities import Pki
 
 LOOPBACK = "127.0.0.1"
@@ -70,11 +69,14 @@ class Monitored:
         return ssl.DER_cert_to_PEM_cert(certificate).encode()
 
 
+GUARDED = GuardedPages(dict.fromkeys(("/metrics", "/status"), lambda: text_page("")), bool)
+
+
 def monitored(
     loop: Loop,
     directory: Path,
     body: Callable[[Monitored], Awaitable[None]],
-    guarded: frozenset[str] = GUARDED,
+    guarded: GuardedPages | None = GUARDED,
     root: Pki | None = None,
 ) -> None:
     """`root` is the CA's issuer; None means self-signed."""
@@ -90,7 +92,7 @@ def monitored(
             SystemClock(),
             what=HTTP,
         )
-        pages = dict.fromkeys(("/livez", "/readyz", *sorted(GUARDED)), lambda: text_page("fine"))
+        pages = dict.fromkeys(("/livez", "/readyz", "/metrics", "/status"), lambda: text_page("ok"))
         server = HttpServer(MonitoringApp(pages, SystemClock(), guarded))
         port = await server.start(network, LOOPBACK, 0, "--http-listen")
         try:
@@ -142,7 +144,7 @@ def test_unguarded_pages_are_open_to_everybody(loop: Loop, tmp_path: Path) -> No
     async def body(node: Monitored) -> None:
         assert await node.get("/metrics", node.context()) == 200
 
-    monitored(loop, tmp_path, body, guarded=frozenset())
+    monitored(loop, tmp_path, body, guarded=None)
 
 
 REFUSED: dict[str, tuple[Callable[[Monitored, Path], ssl.SSLContext | None], str]] = {

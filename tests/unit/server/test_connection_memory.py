@@ -50,7 +50,7 @@ def reset(writer):
 @pytest.mark.parametrize("sent", [GET, b"no HTTP\r\n\r\n"])
 @run_by(on_uvloop)
 async def test_http_connection_is_freed(*, sent, end):
-    server = HttpServer(MonitoringApp({"/": lambda: text_page("")}, SystemClock(), (), 0.0))
+    server = HttpServer(MonitoringApp({"/": lambda: text_page("")}, SystemClock(), None, 0.0))
     port = await server.start(TcpNetwork(), "127.0.0.1", 0, "--http-listen")
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     await until(lambda: server.state.connections)

@@ -62,7 +62,7 @@ def serve(
 
         pages = {"/page": page, "/broken": broken}
         app = MonitoringApp(
-            pages, SystemClock(), (), page_age_max_s, catch_up if catches_up else None
+            pages, SystemClock(), None, page_age_max_s, catch_up if catches_up else None
         )
         server = HttpServer(app, limits)
         port = await server.start(TcpNetwork(), "127.0.0.1", 0, "--http-listen")
