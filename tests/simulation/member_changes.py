@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import Any
 
-from distlog.errors import NotLeader
+from distlog.errors import LeadershipNotTransferred, NotLeader
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import (
     wait_for_leader,
@@ -37,6 +39,13 @@ async def remove(cluster: SimulatedCluster, name: str) -> None:
     except NotLeader:
         assert await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
         await (await wait_for_leader(cluster)).admin.remove_member(name)
+
+
+async def lead(cluster: SimulatedCluster, name: str) -> None:
+    while cluster.leader() is not cluster[name]:
+        with suppress(LeadershipNotTransferred):
+            await (await wait_for_leader(cluster)).admin.transfer_leadership(name)
+        await asyncio.sleep(0.5)
 
 
 async def upgrade(cluster: SimulatedCluster, name: str) -> None:

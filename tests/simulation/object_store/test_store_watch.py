@@ -87,13 +87,14 @@ def test_store_of_an_earlier_version_gets_the_mark():
     volume = store.inner
 
     async def story(cluster):
-        await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
-        await asyncio.sleep(1)
-        log = await created(cluster, 7)
+        await created(cluster, 7)
         await asyncio.sleep(SETTLE_S)
         assert (len(keys(store)), marks(store)) == (2, [])
         store.inner = FaultyStore().inner
-        await log.admin.transfer_leadership("n2")
+        await cluster.stop_all()
+        for machine in cluster.machines.values():
+            machine.release = None
+            await machine.start()
         await asyncio.sleep(SETTLE_S)
         assert marks(store) == []
         store.inner = volume
@@ -101,7 +102,7 @@ def test_store_of_an_earlier_version_gets_the_mark():
         assert len(marks(store)) == 1
         assert not (await wait_for_leader(cluster)).archiver.problem
 
-    with_settings(story, store, SETTINGS, released=("n1",), version="0.4.0")
+    with_settings(story, store, SETTINGS, released=("n1", "n2", "n3"), version="0.4.0")
 
 
 def test_loss_outlasts_its_leader_and_ends_with_the_repair():

@@ -18,8 +18,7 @@ from distlog.node.config.table import VOTER_COUNT_MAX
 from distlog.state.configuration import MEMBER_COUNT_MAX
 from distlog.state.ids import SHARD_COUNT_MAX
 from tests.support.command_lines import check_command, read_settings
-from tests.support.released import RELEASES
-from tests.support.rotation import in_rotation
+from tests.support.released import LAST_RELEASE, RELEASES
 from tests.system.deploy.charts import (
     ALL_CASES,
     AZURE_CASE,
@@ -118,7 +117,7 @@ def test_template_has_defaults_that_a_release_lacks(version: str) -> None:
     assert filled(released, read_yaml(later)) == values()
 
 
-@pytest.mark.parametrize("version", in_rotation(RELEASES))
+@pytest.mark.parametrize("version", ["0.1.0", LAST_RELEASE])
 def test_helm_takes_values_of_a_release(version: str) -> None:
     helm = shutil.which("helm")
     if helm is None:

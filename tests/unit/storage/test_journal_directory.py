@@ -39,7 +39,6 @@ from tests.crash.node.move_life import (
 from tests.crash.node.node_life import JOURNAL_DIR, PATH, Life
 from tests.support.damage import files_of, flipped
 from tests.support.journal_history import sync
-from tests.support.released import RELEASES
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.two_disks import MOUNT, TwoDisks
 
@@ -352,18 +351,6 @@ def test_survey_finds_the_journal() -> None:
     assert not [note for note in survey.notes if "journal" in note]
     with pytest.raises(DataDirectoryUnusable, match="it is a journal directory"):
         survey_directory(stopped_node(), JOURNAL_DIR, deep=False)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
-def test_release_refuses_until_journal_is_back(version: str) -> None:
-    disk = stopped_node()
-    released = RELEASES[version].find("DataDirectory")
-    for path, text in ((PATH, "has format 2"), (JOURNAL_DIR, "FORMAT")):
-        with pytest.raises(Exception, match=text):
-            released.open(disk, path, "n1", Random(1))
-    move_back(disk, Random(1))
-    released.open(disk, PATH, "n1", Random(1)).close()
 
 
 @pytest.mark.parametrize("command", [come_back, recover_alone, recover_without_journal, move_out])

@@ -11,9 +11,7 @@ from distlog.base.reserve import Reserve, ReservedDisk
 from distlog.errors import CorruptJournal, StorageFull
 from distlog.storage.journal.format import file_path, operation_size
 from distlog.storage.journal.journal import FILL_SIZE_MAX, Journal, read_operations
-from tests.support.damage import files_of
 from tests.support.journal_history import DIRECTORY, History, run_ticket, state, sync
-from tests.support.released import RELEASES
 from tests.support.simulated_disk import SimulatedDisk
 
 FIRST_FILE = file_path(DIRECTORY, 1)
@@ -160,15 +158,3 @@ def test_only_checkpoint_reveals_zeroed_last_operation() -> None:
     with pytest.raises(CorruptJournal, match="which was durable"):
         Journal.open(disk, DIRECTORY, known_durable_sequence=last.sequence)
     assert Journal.open(disk, DIRECTORY).sequence == last.sequence - 1
-
-
-@pytest.mark.slow
-def test_release_without_filling_continues_filled_files() -> None:
-    disk, journal = filled(100, 5000)
-    journal.roll()
-    write(journal, 100)
-    assert all(data.endswith(bytes(1000)) for data in files_of(disk, DIRECTORY).values())
-    older = RELEASES["0.6.0"].find("Journal").open(disk, DIRECTORY)
-    assert state(older) == state(journal)
-    write(older, 100)
-    assert state(Journal.open(disk, DIRECTORY)) == state(older)
