@@ -69,6 +69,10 @@ async def _pick_until(
         pick = records.find_pick(reader, offset)
         assert pick is not None, "`pick` keeps the wanted record"
         size += pick.size
+        if dispatcher.is_taken(offset) or not len(
+            dispatcher.position.rows.array(offset, offset + 1)
+        ):
+            records.drop_pick(reader, offset)
         # After a single pick, the batch may have used up its share of the cache.  Each further job
         # would then cost a read of its own.
         if size >= size_max or picked_count == 1:

@@ -326,7 +326,9 @@ class RecordCache:
             picks = await self._decode_picks(batches, *plan(stored))
             if partition.is_remote(offset) and _has_more_jobs(rows, stored, len(picks)):
                 await self.disk_cache.keep(disk_key, batches)
-        self._keep_picks(key, picks)
+        # Other takes may have delivered some of these jobs during the read.
+        wanted, *others = picks
+        self._keep_picks(key, [wanted, *(each for each in others if not is_taken(each.first))])
         return len(picks)
 
     async def pick_lines(
