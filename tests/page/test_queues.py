@@ -81,7 +81,6 @@ def test_operator_cancels_a_blocking_job(make_cluster):
             await expect(rows.first.locator("td")).to_contain_text(["mail · 0 · 1", "running"])
 
             await press(page, "Pause")
-            await dialog.get_by_label("raises the cluster level").check()
             await press(dialog, "Pause")
             await expect(page.locator(".heading .badge")).to_have_text(["ordered", "paused"])
             await press(rows.last, "Retry")

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 
 import pytest
@@ -32,7 +33,9 @@ class Distlog(Port):
         return await super().connect()
 
     async def settle(self, api: str) -> None:
-        """A node responds after the change."""
+        """A node responds after the change, but stores the other members' assignments later."""
+        if api == "ConsumerGroupHeartbeat":
+            await asyncio.sleep(0.05)
 
 
 def answers_of_distlog(name: str) -> Rows:

@@ -45,15 +45,20 @@ def again(
     return done.node_id, done.kept_count, done.damaged
 
 
+def store_of_events(disk, base_offset: int) -> str:
+    """Return the path of a store file of the newest topic."""
+    topics = f"{PATH}/groups/0/topics"
+    return f"{topics}/{max(disk.list_directory(topics))}/{base_offset:020d}.log"
+
+
 async def with_a_lost_journal(cluster: SimulatedCluster) -> Machine:
     """Prepare a stopped node whose journal has lost durable entries."""
     log = await wait_for_leader(cluster)
-    created = await log.admin.create_topic("events", LIMITS)
+    await log.admin.create_topic("events", LIMITS)
     await append_many(log, "events", 30)
     victim = followers(cluster)[0]
     assert victim.log is not None
     await victim.log.reads.confirm()
-    assert created.topic_id == 3
     await victim.stop()
     journal = f"{PATH}/groups/0/journal"
     for name in victim.disk.list_directory(journal):
@@ -182,7 +187,7 @@ async def test_lost_active_segment_needs_only_rejoin(cluster: SimulatedCluster) 
 async def test_damaged_segment_is_set_aside_not_deleted(cluster: SimulatedCluster) -> None:
     victim = await with_a_lost_journal(cluster)
     disk = victim.disk
-    store = f"{PATH}/groups/0/topics/{3:020d}/{2:020d}.log"
+    store = store_of_events(disk, 2)
     file = disk.open(store)
     file.write_at(40, [b"\xff" * 8])
     before = files_of(disk, PATH)
@@ -294,7 +299,7 @@ async def test_sole_survivor_recovers_with_all_its_data(
 async def test_sole_survivor_reports_loss_and_keeps_rest(
     cluster: SimulatedCluster, machine: Machine, records: list[bytes]
 ) -> None:
-    store = f"{PATH}/groups/0/topics/{3:020d}/{4:020d}.log"
+    store = store_of_events(machine.disk, 4)
     machine.disk.remove(store)
     done = force_new_cluster(machine.disk, PATH, random=Random(5), now=NOW)
     assert done.damaged == (f"{store}: offsets 4 to 5",)

@@ -237,8 +237,9 @@ async def test_leave_result_is_true_despite_crashes(
         await asyncio.sleep(10.0)
         await leaving.process.run(process.leave())
     elif problem is not None:
-        assert isinstance(problem, NoLeader)
-        assert not is_back_in_time
+        # A new leader refuses while the dead one is needed for a majority of the remaining voters.
+        is_refused = isinstance(problem, MembershipChangeRefused)
+        assert is_refused or (isinstance(problem, NoLeader) and not is_back_in_time)
         assert not process.left.done()
         await complete(cluster, "n1", "n2", "n3")
     if process.left.done():

@@ -18,7 +18,7 @@ from tests.support.missing_rules import MISSING, without
 QUICKEST = {
     "persistence_gate": (0, "committed means durable"),
     "commit_gate": (0, "committed means durable"),
-    "append_filter": (6, "leader completeness"),
+    "append_filter": (0, "leader completeness"),
 }
 
 

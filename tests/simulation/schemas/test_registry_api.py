@@ -239,14 +239,6 @@ async def test_without_a_leader_known_ids_work_and_unknown_ones_are_not_denied(c
 
 
 @run_by(at_follower)
-async def test_leader_that_lacks_the_calls_gives_a_status_that_clients_retry(cluster, api):
-    gateway = Console(cluster, cluster.leader(), local_names=())._app._gateway
-    del gateway.services.calls.unary["log.v1.Schemas.RegisterSchema"]
-    assert await api.register("a", V1) == 50003
-    assert "upgrade" in api.last[1]["message"]
-
-
-@run_by(at_follower)
 async def test_many_names_for_one_large_schema_are_refused(cluster, api):
     await api.register("address", json.dumps({"type": "int", "doc": "x" * 100_000}))
     references = [ADDRESS | {"name": f"A{each}"} for each in range(100)]

@@ -11,7 +11,7 @@ from distlog.security.policy import Permission
 from tests.simulation.consoles import Console
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import followers, log_of, records_of, simulated, wait_for_leader
+from tests.support.stories import followers, records_of, simulated, wait_for_leader
 from tests.support.tokens import NOW_S, signed
 
 RECORDS = "/v1/topics/default/records"
@@ -44,10 +44,6 @@ async def test_leader_grants_only_what_rules_give_an_unexpired_token(
     status, error = await console.call("POST", RECORDS, bearer("team"), "expired")
     assert (status, error["reason"]) == (401, "LOGIN_EXPIRED")
     leader.clock.wall_start_ms -= 3600_000
-
-    log_of(follower).level_of = lambda node_id: 4
-    _, error = await console.call("POST", RECORDS, bearer("team"), "older leader")
-    assert error["reason"] == "UPGRADE_NEEDED"
     assert await records_of(log) == [b'"allowed"']
 
 

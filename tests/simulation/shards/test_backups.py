@@ -126,12 +126,11 @@ async def test_shard_that_is_down_pauses_no_other(shards, *, monkeypatch):
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_caller_must_name_the_shard(shards):
+async def test_node_refuses_a_backup_of_another_shard(shards):
     async with any_client(shards) as client:
-        for shard, reason in ((None, "would read only one"), (1, "state of shard 1")):
-            call = NodeCall(routing_of(client), MemberName(shards[0].leader().address), shard)
-            with pytest.raises(InvalidRequest, match=reason):
-                await call.ask(log_pb2.BackupRequest(), 5)
+        call = NodeCall(routing_of(client), MemberName(shards[0].leader().address), 1)
+        with pytest.raises(InvalidRequest, match="state of shard 1"):
+            await call.ask(log_pb2.BackupRequest(), 5)
 
 
 @pytest.mark.parametrize("is_decided", [False, True])

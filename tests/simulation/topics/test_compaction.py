@@ -350,7 +350,13 @@ async def in_a_pass(
 
 def is_compacted(cluster: SimulatedCluster) -> Callable[[], bool]:
     logs = [log_of(machine) for machine in cluster.machines.values()]
-    return lambda: all(partition_of(log).hidden.keys() == {Role.CLEAN} for log in logs)
+
+    def is_clean(log: ReplicatedLog) -> bool:
+        # A restarted node may not have applied the creation yet.
+        partition = log._attachment.state.partition_by_name(USERS)
+        return partition is not None and partition.hidden.keys() == {Role.CLEAN}
+
+    return lambda: all(map(is_clean, logs))
 
 
 def leader_of(cluster: SimulatedCluster) -> Machine:

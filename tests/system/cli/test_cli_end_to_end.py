@@ -19,6 +19,7 @@ import pytest
 
 from distlog import __version__
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.client.client import Client
 from tests.support.process_cluster import (
     DISTLOG,
@@ -252,7 +253,7 @@ async def test_status_shows_roles_terms_offsets_and_lag(running_cluster: Process
         "COPY",
     ]
     assert [row[0] for row in rows[1:]] == list(NODE_IDS)
-    assert {row[7] for row in rows[1:]} == {"1"}
+    assert {row[7] for row in rows[1:]} == {str(HIGHEST_LEVEL)}
     assert [row[0] for row in rows if row[1] == "leader"] == [leader]
     for line in health.splitlines()[1:]:
         node_id, is_ready, state, *_ = re.split(r"  +", line)

@@ -14,6 +14,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import DETAILS_KEY, error_from_status
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.client.tls import tls_credentials
 from distlog.cluster.transport.connection import FrameDecoder, MalformedFrame, encode_message
 from distlog.cluster.transport.handshake import Greeting, Hello, decode_message
@@ -44,7 +45,7 @@ n2           +    -    -    -    -     +     +      +       +        +
 """
 # The callers that have a certificate from the CA.
 NAMED = ("nobody", "reader", "admin", "n2")
-HELLO = Hello(node_id="n2", directory_id="d" * 32, joins=True)
+HELLO = Hello(node_id="n2", directory_id="d" * 32, joins=True, level=HIGHEST_LEVEL)
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+import subprocess
+import sys
 import traceback
 from random import Random
 
@@ -11,13 +14,24 @@ import pytest
 from distlog.client import Client
 from distlog.errors import ObjectStoreFailed
 from tests.support.console import Api
-from tests.support.process_cluster import until
+from tests.support.process_cluster import environment, until
 from tests.support.released import RELEASES, variables
 from tests.support.stores import KEYS, store_at
 from tests.system.commands import run
 
 TIERED = {"remote.storage.enable": "true", "local.retention.bytes": 0, "segment.bytes": 65536}
 VALUES = [Random(number).randbytes(20_000) for number in range(10)]
+# As `write`, for the client of a release.
+OLD_WRITER = f"""
+import sys
+from random import Random
+import distlog
+
+with distlog.SyncClient(sys.argv[1]) as log:
+    log.create_topic("events", configs={TIERED})
+    for number in range({len(VALUES)}):
+        log.produce(Random(number).randbytes(20_000), topic="events")
+"""
 QUICK = (
     "--retention-interval-s=0.1",
     "--object-store-sweep-interval-s=0.2",
@@ -106,7 +120,9 @@ async def check_doubled_history_stays(make_cluster, endpoint):
     current = node.variables
     node.variables = current | variables(RELEASES["0.6.0"].source)
     node.start()
-    await write(node)
+    await until_logged(node, "is ready for clients")
+    command = [sys.executable, "-c", OLD_WRITER, node.address]
+    await asyncio.to_thread(subprocess.run, command, env=environment() | node.variables, check=True)
     await until_dropped(node)
     await node.terminate()
     assert "0.6.0" in node.says()

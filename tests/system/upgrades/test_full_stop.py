@@ -3,7 +3,6 @@
 import asyncio
 import subprocess
 import sys
-from random import Random
 
 import duckdb
 import pytest
@@ -13,21 +12,12 @@ from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cli.main import main
 from tests.support.process_cluster import NODE_IDS, environment, until
 from tests.support.released import RELEASES, variables
-from tests.system.stores.stories import QUICK, TIERED, until_dropped
+from tests.system.stores.stories import OLD_WRITER, QUICK, VALUES, until_dropped
 
 # Archives came with 0.3.0, and queues and exports with 0.4.0.
 VERSIONS = list(RELEASES)[2:]
-VALUES = [Random(number).randbytes(20_000) for number in range(10)]
-# Writes VALUES to a tiered topic.  A group and a queue each finish the first four.
-PROGRAM = f"""
-import sys
-from random import Random
-import distlog
-
-with distlog.SyncClient(sys.argv[1]) as log:
-    log.create_topic("events", configs={TIERED})
-    for number in range(10):
-        log.produce(Random(number).randbytes(20_000), topic="events")
+# A group and a queue each finish the first four records.
+PROGRAM = f"""{OLD_WRITER}
     with log.consume("events", group="readers") as records:
         for _ in range(4):
             next(records)

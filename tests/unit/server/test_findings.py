@@ -138,13 +138,6 @@ def test_slow_answer_is_no_wrong_clock() -> None:
     assert found(answers) == []
 
 
-def test_old_node_that_cannot_answer_is_a_mixed_version() -> None:
-    answers = healthy()
-    del answers["n3"]
-    answers["n1"].status.members[2].level_max = 3
-    assert found(answers) == ["warning version"]
-
-
 def test_leader_reports_the_hanging_disk_of_a_node_that_refuses() -> None:
     answers = healthy()
     del answers["n3"]

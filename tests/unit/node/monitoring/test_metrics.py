@@ -118,8 +118,8 @@ async def test_each_node_in_process_has_own_metrics(
         lags = node.samples().get("distlog_raft_follower_lag_entries", [])
         assert len(lags) == (2 if node is leader else 0)
     assert leader.value("distlog_journal_sync_duration_seconds_count") > 0  # type: ignore[operator]
-    # The sum includes the commit and the queue, each of which raised the cluster level.
-    assert leader.value("distlog_entry_commands_sum") == 7
+    # The sum includes the commit and the queue.
+    assert leader.value("distlog_entry_commands_sum") == 5
     for metric, method in (("calls", "Produce"), ("stream_requests", "ProduceBatch")):
         labels = {"method": f"log.v1.Log.{method}"}
         counted = [
@@ -223,6 +223,7 @@ async def test_lost_follower_shows_lag_and_disconnect(
 ) -> None:
     (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     lost, stays = [node for node in nodes.values() if node is not leader]
+    await cluster.loop.pass_time(1.0)
     lost.machine.node.abandon()
     for _ in range(5):
         await cluster.append(10)
