@@ -1,4 +1,4 @@
-"""The CPU time of an idle cluster with 1,000 waiting streams, beyond that of 0.7.0.
+"""The CPU time of an idle cluster with 1,000 waiting streams, beside the last release.
 
 direct: the clients reach all nodes.
 relayed: the clients reach one node, which relays their streams.
@@ -16,10 +16,8 @@ from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster
 from benchmarks.harness.figures import Figure
 from benchmarks.harness.program import Bench, run
 from distlog import Client
-from tests.support.released import RELEASES, variables
+from tests.support.released import LAST_RELEASE, RELEASES, variables
 
-# The last release without heartbeats.
-RELEASE = "0.7.0"
 CLIENT_COUNT = 10
 PARTITION_COUNT = 100
 SECONDS = 12
@@ -78,14 +76,14 @@ async def percentages(bench: Bench, clusters: Sequence[BenchCluster]) -> list[li
 def measure(bench: Bench, *, is_hidden: bool) -> list[Figure]:
     with (
         nodes(bench, None, is_hidden=is_hidden) as current,
-        nodes(bench, variables(RELEASES[RELEASE].source), is_hidden=is_hidden) as released,
+        nodes(bench, variables(RELEASES[LAST_RELEASE].source), is_hidden=is_hidden) as released,
     ):
         own, baseline = asyncio.run(percentages(bench, [current, released]))
     name = "relayed" if is_hidden else "direct"
     extra = [one - other for one, other in zip(own, baseline, strict=True)]
     return [
-        Figure(f"{name} streams", "% of a core", own, baseline, RELEASE),
-        Figure(f"{name} streams, beyond {RELEASE}", "% of a core", extra, at_most=EXTRA_MAX),
+        Figure(f"{name} streams", "% of a core", own, baseline, LAST_RELEASE),
+        Figure(f"{name} streams, beyond {LAST_RELEASE}", "% of a core", extra, at_most=EXTRA_MAX),
     ]
 
 

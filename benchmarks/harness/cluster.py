@@ -79,7 +79,6 @@ class BenchCluster:
         variables: Mapping[str, str] | None = None,
         load_variables: Mapping[str, str] | None = None,
         with_tls: bool = False,
-        protocols: Sequence[str] = ("peer", "kafka", "http", "console"),
     ) -> None:
         """Describe a cluster, without starting it.
 
@@ -88,12 +87,10 @@ class BenchCluster:
         variables: added to each node's environment.
         load_variables: added to the environment of `distlog bench`.
         settings_of(name): flags for one node.
-        protocols: the ports beside gRPC's.  Versions before 0.3.0 have no console.
         """
         self.root = root
         self._settings = settings
         self._settings_of = settings_of
-        self._protocols = protocols
         self._formation = formation
         self._program = program
         # The caller's own settings for tracing must not reach the nodes.
@@ -132,7 +129,7 @@ class BenchCluster:
         """Start a node."""
         command = [sys.executable, *self._program(name), "serve", "--node-id", name]
         command += ["--data-dir", str(self.root / name), "--listen", self.address(name)]
-        for protocol in self._protocols:
+        for protocol in ("peer", "kafka", "http", "console"):
             command += [f"--{protocol}-listen", self.address(name, protocol)]
         command += [*self._formation_flags(name), *self._tls_flags(name), *self._settings]
         command += self._settings_of(name)

@@ -28,14 +28,11 @@ class Version:
     @contextlib.contextmanager
     def cluster(self, settings: Sequence[str] = ()) -> Iterator[BenchCluster]:
         """Run three new nodes.  Afterwards their processes and files are gone."""
-        has_console = (self._source / "distlog/server/http/console.py").exists()
-        protocols = ("peer", "kafka", "http", *(("console",) if has_console else ()))
         with running_cluster(
             self._directory,
             settings=settings,
             variables=self.variables,
             load_variables=self.variables,
-            protocols=protocols,
         ) as cluster:
             try:
                 yield cluster

@@ -4,8 +4,7 @@ commits: a producer commits one small transaction after the other, with one reco
     of 1 or 16 partitions.  Kafka runs with its defaults, so it does not sync its disks; distlog
     does.  Kafka is left out if it is not installed.
 
-reading: a consumer reads a topic without transactions, at both isolation levels, and from three
-    nodes of version 0.2.0.
+reading: a consumer reads a topic without transactions, at both isolation levels.
 
 A whole run takes about three minutes.
 """
@@ -19,13 +18,11 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import count
 
-from benchmarks.harness.cluster import running_cluster
 from benchmarks.harness.figures import Figure
 from benchmarks.harness.peer_clusters import kafka_cluster, missing_peers
 from benchmarks.harness.peer_loads import TIMEOUT_S, KafkaTopicRecords, in_own_process
 from benchmarks.harness.program import Bench, run
 from distlog import SyncClient
-from tests.support.released import RELEASES, variables
 
 RECORD = bytes(100)
 READ_RECORD_SIZE = 1024
@@ -38,7 +35,6 @@ KAFKA_PROTOCOL = "distlog, Kafka protocol"
 GRPC = "distlog, Python"
 COMMITTED = "read_committed"
 UNCOMMITTED = "read_uncommitted"
-RELEASE = "0.2.0"
 # Runs on a quiet machine differ by about this much.
 AS_FAST = 0.9
 NAMES = (f"transactions-{number}" for number in count())
@@ -141,35 +137,21 @@ def commits(bench: Bench) -> list[Figure]:
 
 def reading(bench: Bench) -> list[Figure]:
     """Measure what the filter for aborted records costs where there are none."""
-    source = RELEASES[RELEASE].unpack(bench.directory / "release")
-    with running_cluster(
-        bench.directory, variables=variables(source), protocols=("peer", "kafka", "http")
-    ) as released:
-        name = next(NAMES)
-        new, old = (
-            KafkaTopicRecords(each.addresses("kafka"), name) for each in (bench.cluster, released)
-        )
-        for topic in (new, old):
-            in_own_process(topic.produce, READ_RECORD_SIZE, bench.size(0.01, FILL_S))
-        found = in_turns(
-            bench,
-            {
-                COMMITTED: partial(in_own_process, new.consume, COMMITTED),
-                UNCOMMITTED: partial(in_own_process, new.consume, UNCOMMITTED),
-                RELEASE: partial(in_own_process, old.consume, COMMITTED),
-            },
-        )
-    runs = found.pop(COMMITTED)
+    topic = KafkaTopicRecords(bench.cluster.addresses("kafka"), next(NAMES))
+    in_own_process(topic.produce, READ_RECORD_SIZE, bench.size(0.01, FILL_S))
+    loads = {
+        level: partial(in_own_process, topic.consume, level) for level in (COMMITTED, UNCOMMITTED)
+    }
+    found = in_turns(bench, loads)
     return [
         Figure(
-            f"{COMMITTED} of 1 KiB records, beside {name}",
+            f"{COMMITTED} of 1 KiB records, beside {UNCOMMITTED}",
             "records/s",
-            runs,
-            baseline,
-            name,
+            found[COMMITTED],
+            found[UNCOMMITTED],
+            UNCOMMITTED,
             at_least=AS_FAST,
         )
-        for name, baseline in found.items()
     ]
 
 

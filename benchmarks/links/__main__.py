@@ -1,4 +1,4 @@
-"""Writes on slow links and disks, beside etcd and an earlier release.
+"""Writes on slow links and disks, beside etcd and the last release.
 
 Each system has three nodes on this machine, and the systems run in turns.  The sections:
 
@@ -35,11 +35,11 @@ from benchmarks.links.systems import Delays, Systems
 from benchmarks.usual.clients import JavaProducer
 from benchmarks.usual.loads import LOADS, Trial
 from benchmarks.usual.systems import DistlogSystem
-from tests.support.released import RELEASES
+from tests.support.released import LAST_RELEASE, RELEASES
 
 DISTLOG = "distlog"
 WINDOW = "with a window of 4 MiB"
-RELEASE = "0.6.0"
+RELEASE = LAST_RELEASE
 ETCD = "etcd"
 SYSTEMS = (DISTLOG, WINDOW, RELEASE, ETCD)
 PROGRAMS = ("etcd", "losetup", "mkfs.ext4", "mount", "umount", "unshare")
@@ -77,10 +77,10 @@ ROWS = (
     Row("writes in series for one small record", "", DISK, "small", BY_ETCD, at_most=1.2),
     Row(STEADY, "ms", ZONES, "steady", BY_ETCD, at_most=1.5),
     Row(STEADY, "ms", FAR, "steady", BY_ETCD, at_most=1.35),
-    Row("the same by a producer, 64 partitions", "ms", FAR, "producer", BY_RELEASE, at_most=0.45),
+    Row("the same by a producer, 64 partitions", "ms", FAR, "producer", BY_RELEASE, at_most=1.05),
     Row("one record of 200 KiB", "ms", FAR, "large", (WINDOW, ETCD, DISTLOG, RELEASE)),
     Row(FLOOD, "MB/s", ZONES, "flood", (*BY_RELEASE, WINDOW), at_least=0.95),
-    Row(FLOOD, "MB/s", FAR, "flood", (WINDOW, RELEASE, DISTLOG), at_least=1.5),
+    Row(FLOOD, "MB/s", FAR, "flood", (WINDOW, DISTLOG, RELEASE), at_least=1.5),
     Row("write 100 B, 1 partition", "records/s", LOOPBACK, "small-1", BY_RELEASE, at_least=0.95),
     Row("write 100 B, 16 partitions", "records/s", LOOPBACK, "small-16", BY_RELEASE, at_least=0.95),
     Row(FLOOD, "records/s", LOOPBACK, "large-16", BY_RELEASE, at_least=0.95),

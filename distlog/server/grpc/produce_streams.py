@@ -58,7 +58,7 @@ from distlog.server.grpc.requests import (
     partition_of,
     several_partitions,
 )
-from distlog.server.grpc.shard_routes import ShardRoutes, is_older_client, known_to_client
+from distlog.server.grpc.shard_routes import ShardRoutes, is_plain_client, known_to_client
 from distlog.server.grpc.stream_budget import StreamBudget
 from distlog.server.grpc.throttling import pause_writer, stream_meter
 from distlog.server.grpc.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans
@@ -194,20 +194,20 @@ class RequestStream(Generic[Outcome]):
         self._has_queued.set()
 
     @cached_property
-    def _is_older_client(self) -> bool:
-        return is_older_client(self._context)
+    def _is_plain_client(self) -> bool:
+        return is_plain_client(self._context)
 
     async def check_route(
         self, partition: TopicPartition, block: Block, stamp: ProducerStamp | None
     ) -> None:
         """Check a write as `ShardRoutes.check` does."""
         try:
-            await self._streams.routes.check(partition, is_older=self._is_older_client)
+            await self._streams.routes.check(partition, is_plain=self._is_plain_client)
         except InvalidRequest:
             # This error would tell the client that the block was never written.  That is wrong for
             # a retry whose first attempt came before the topic gained a shard, so let a retry pass.
             # It gets the first attempt's result.  If the partition has moved away, it gets
-            # WrongShard, after which an older client knows that the outcome is unknown.
+            # WrongShard, after which a plain client knows that the outcome is unknown.
             writes = self._streams.calls.log.writes
             if stamp is None or not writes.may_repeat(partition, block, stamp):
                 raise

@@ -30,7 +30,7 @@ class Scope(enum.Enum):
 
     # The cluster.  A data shard answers with the leader of shard 0.
     CONTROLLER = enum.auto()
-    # The node, or the members of its shard.  Older clients may make these calls too.
+    # The node, or the members of its shard.  Plain clients may make these calls too.
     NODE = enum.auto()
     # The one partition that the request names.
     PARTITION = enum.auto()

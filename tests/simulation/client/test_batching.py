@@ -171,10 +171,10 @@ async def outcomes_of(client, topic, records, policy, is_import):
 
 
 @pytest.mark.seeds(20, sample=2)
-def test_refusals_fail_no_more_than_in_0_8_0(seed):
+def test_refusals_fail_no_more_than_in_the_last_release(seed):
     async def story(cluster):
         random = cluster.random
-        async with released_client(cluster["a"], "0.8.0") as old, client_at(cluster["a"]) as new:
+        async with released_client(cluster["a"]) as old, client_at(cluster["a"]) as new:
             for number in range(25):
                 records = random.choices(SHAPES * 4 + UNUSUAL, k=12)
                 load = (records, random.choice(("delete", "delete", "compact")), number % 4 == 0)
@@ -207,10 +207,10 @@ async def written_indexes(client, topic, records, policy):
 
 
 @pytest.mark.seeds(20, sample=2)
-def test_refusal_spares_what_0_8_0_wrote_to_other_partitions(seed):
+def test_refusal_spares_what_the_last_release_wrote_to_other_partitions(seed):
     async def story(cluster):
         random = cluster.random
-        async with released_client(cluster["a"], "0.8.0") as old, client_at(cluster["a"]) as new:
+        async with released_client(cluster["a"]) as old, client_at(cluster["a"]) as new:
             for number in range(25):
                 refused = random.choice([BAD_DELAY, BAD_TIME, *WITHOUT_KEY])
                 policy = "delete" if "key" in refused else "compact"

@@ -51,8 +51,7 @@ def losing_responses(is_lost):
 
 async def writer(client, way):
     """Return a function that writes one value to the topic t."""
-    # Released clients lack `producer`.
-    producer = await (getattr(client, "open_producer", None) or client.producer)("t")
+    producer = await client.producer("t")
     offsets = count()
 
     async def write(value):
@@ -137,8 +136,8 @@ async def test_write_in_doubt_follows_a_topic_that_was_created_again(shards, *, 
 
 @each_way
 @three_shards
-async def test_released_client_follows_unless_in_doubt(shards, *, way):
-    async with released_client(shards[0].leader(), "0.5.0") as client:
+async def test_released_client_follows(shards, *, way):
+    async with released_client(shards[0].leader()) as client:
         await client.create_topic("t", shards=0)
         write = await writer(client, way)
         for number, target in enumerate((1, 2, 1, 0)):
@@ -148,18 +147,8 @@ async def test_released_client_follows_unless_in_doubt(shards, *, way):
                 writing = asyncio.create_task(write(KEYS[number]))
                 await asyncio.sleep(0.5 * number)
             await writing
-        with pytest.raises(OutcomeUnknown):
-            await in_doubt_during(moving.move(shards, "t", to=1), write(KEYS[4]))
+        await in_doubt_during(moving.move(shards, "t", to=1), write(KEYS[4]))
         assert await values_in(client) == KEYS[:5]
-
-
-@three_shards
-async def test_client_without_shards_stays_in_doubt(shards):
-    async with released_client(shards[0].leader()) as client:
-        await client.create_topic("t")
-        write = await writer(client, "producer")
-        with pytest.raises(OutcomeUnknown, match="upgrade the client"):
-            await in_doubt_during(moving.move(shards, "t", to=1), write(b"stored"))
 
 
 @three_shards

@@ -42,9 +42,9 @@ async def retire(shards, target, *, stops=True):
 
 @each_target
 @pytest.mark.parametrize(("idle_s", "stops"), [(0, True), (0, False), (70, True)])
-@pytest.mark.parametrize("version", ["current", "0.6.0"])
+@pytest.mark.parametrize("make_client", [client_at, released_client])
 @two_shards
-async def test_python_clients_go_on(shards, *, target, idle_s, stops, version):
+async def test_python_clients_go_on(shards, *, target, idle_s, stops, make_client):
     numbers = count()
     written = []
 
@@ -54,9 +54,7 @@ async def test_python_clients_go_on(shards, *, target, idle_s, stops, version):
 
     async def own_client():
         """No client learns from another one, and each was given only the retired node."""
-        node = shards[1].leader()
-        client = client_at(node) if version == "current" else released_client(node, version)
-        return await enter(client)
+        return await enter(make_client(shards[1].leader()))
 
     async def use_all():
         first = len(written)

@@ -4,8 +4,10 @@ import importlib
 from random import Random
 
 from distlog import Client
-from tests.support.released import RELEASES
-from tests.support.simulated_client import Connections
+from distlog.api.log.v1 import log_pb2_grpc
+from distlog.api.status import error_from_message
+from tests.support.released import LAST_RELEASE, RELEASES
+from tests.support.simulated_client import Connections, MachineServices
 
 
 def client_at(machine, **options):
@@ -22,23 +24,43 @@ def any_client(shards, number=-1, **options):
     return client_at(list(shards)[number].used()[0], **options)
 
 
-def released_client(machine, version="0.4.0", **options):
-    """Return the client of 0.4.0 or a later release, which knows one address."""
-    package = RELEASES[version].find("TopicDefaults").__module__.partition(".")[0]
+def released_client(machine, **options):
+    """Return the client of the last release, which knows one address."""
+    package = RELEASES[LAST_RELEASE].find("TopicDefaults").__module__.partition(".")[0]
     client = importlib.import_module(f"{package}.client").Client(machine.address, **options)
     client.needs_group_thread = False
     routing = importlib.import_module(type(client._routing).__module__)
-    parameter = "carrier" if version == "0.4.0" else "in_process"
-
-    def node_at(address, in_process):
-        return routing.RemoteNode(address, **{parameter: in_process})
-
-    nodes = Connections(machine.cluster, lambda: False, node_at=node_at)
-    if RELEASES[version].level >= RELEASES["0.6.0"].level:
-        client._routing.pool.nodes = nodes
-    else:
-        client._routing._nodes = nodes
+    nodes = Connections(machine.cluster, lambda: False, node_at=routing.RemoteNode)
+    client._routing.pool.nodes = nodes
     return client
+
+
+class PlainStubs:
+    """The generated stubs at one node, without `knows-shards`.  Write bytes to their streams."""
+
+    def __init__(self, machine):
+        self._channel = MachineServices(machine, lambda: False).channel()
+        self.unary_unary = self._channel.unary_unary
+        self.log = log_pb2_grpc.LogStub(self)
+        self.cluster = log_pb2_grpc.ClusterStub(self)
+        self.groups = log_pb2_grpc.GroupsStub(self)
+        self.queues = log_pb2_grpc.QueuesStub(self)
+
+    def unary_stream(self, path, request_serializer, response_deserializer, **_options):
+        return self._channel.unary_stream(path, request_serializer, response_deserializer)
+
+    def stream_stream(self, path, response_deserializer, **_options):
+        return self._channel.stream_stream(path, None, response_deserializer)
+
+    async def produce_batch(self, request):
+        """Send one request on a new stream, and return the response.  Raises its error."""
+        stream = self.log.ProduceBatch()
+        await stream.write(request.SerializeToString())
+        response = await stream.read()
+        stream.cancel()
+        if response.HasField("error"):
+            raise error_from_message(response.error)
+        return response
 
 
 async def spread(client, topic="t", **options):

@@ -1,4 +1,4 @@
-"""The gRPC calls that a data shard serves, and the client of 0.4.0 in a cluster with shards."""
+"""The gRPC calls that a data shard serves, and plain stubs in a cluster with shards."""
 
 import asyncio
 
@@ -10,19 +10,19 @@ from distlog.client.admin import routing_of
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.member_name import MemberName
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.cluster.writes import Writes
-from distlog.errors import InvalidRequest, NoLeader, NotLeader
-from distlog.server.grpc.produce_streams import ProduceBatchCall
+from distlog.errors import InvalidRequest, NoLeader, NotLeader, WrongShard
 from distlog.server.grpc.requests import BY_KEY
 from distlog.server.grpc.rpcs import RPCS, Scope
-from tests.simulation.shards.python_clients import any_client, released_client, values_in
+from tests.simulation.moves import moving
+from tests.simulation.shards.python_clients import PlainStubs, any_client, values_in
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 
 two_shards = run_by(
     sharded, 2, node_count=1, replicated_log=ReplicatedLogSettings(default_shards="all")
 )
-UPGRADE = "upgrade it to distlog 0.5.0"
+REMEDY = "knows-shards: 1"
+RECORDS = [{"value": b"b"}]
 
 
 @two_shards
@@ -59,82 +59,109 @@ async def test_by_key_needs_a_topic_on_the_controller(shards):
                 await stub.Produce(request)
 
 
-@pytest.mark.parametrize("shard", [0, 1])
+async def refusal_of(call):
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await asyncio.wait_for(call, 3)
+    return read_error(raised.value, "")
+
+
+def attendance(topic):
+    return log_pb2.AttendGroupRequest(
+        group="g",
+        member_id="m",
+        number=1,
+        topics=[topic],
+        session_timeout_ms=10_000,
+        release_timeout_ms=10_000,
+    )
+
+
 @two_shards
-async def test_released_client_uses_its_topics(shards, *, shard):
-    async with released_client(shards[shard].leader()) as old:
-        assert await values_in(old, "") == []
-        await old.create_topic("t", partition_count=2)
-        await old.add_partitions("t", partition_count=4, force=True)
-        await old.produce("t", b"a", partition=3)
-        async with await old.open_producer("t") as producer:
-            await producer.produce(b"b")
-        async with old.transaction() as transaction:
-            transaction.produce("t", b"c")
-        assert (await old.read(0, topic="t", partition=3)).value == b"a"
-        assert sorted(await values_in(old, group="g")) == [b"a", b"b", b"c"]
-        assert [each.node_id for each in await old.servers()] == ["n1"]
+async def test_plain_stubs_keep_their_topics_on_the_controller(shards):
+    plain = PlainStubs(shards[0].leader())
+    await plain.cluster.CreateTopic(log_pb2.CreateTopicRequest(topic="t", partition_count=2))
+    growth = log_pb2.AddPartitionsRequest(topic="t", partition_count=4, force=True)
+    await plain.cluster.AddPartitions(growth)
+    await plain.log.Produce(log_pb2.ProduceRequest(topic="t", partition=3, record=b"a"))
+    await plain.produce_batch(log_pb2.ProduceBatchRequest(topic="t", records=RECORDS))
+    read = await plain.log.Consume(log_pb2.ConsumeRequest(topic="t", partition=3))
+    assert read.record == b"a"
+    assert (await plain.groups.AttendGroup(attendance("t"))).generation
+    async with any_client(shards) as client:
+        assert (await client.describe_topic("t")).shards == (0,)
+        assert sorted(await values_in(client)) == [b"a", b"b"]
 
 
-@pytest.mark.parametrize("shard", [0, 1])
 @two_shards
-async def test_released_client_is_told_to_upgrade(shards, *, shard):
-    async with any_client(shards) as new, released_client(shards[shard].leader()) as old:
-        await new.create_topic("t", partition_count=2)
-        assert (await new.describe_topic("t")).shards == (0, 1)
+async def test_data_shard_sends_plain_stubs_to_the_controller(shards):
+    plain = PlainStubs(shards[1].leader())
+    servers = (await plain.log.GetServers(log_pb2.GetServersRequest())).servers
+    assert [each.id for each in servers] == ["n1"]
+    error = await refusal_of(plain.log.Produce(log_pb2.ProduceRequest()))
+    assert (type(error), error.leader_address) == (NotLeader, shards[0].leader().address)
 
-        async def stream(partition):
-            async with await old.open_producer("t", partition=partition) as producer:
-                await producer.produce(b"")
 
-        async def transact(partition):
-            async with old.transaction() as transaction:
-                transaction.produce("t", b"", partition=partition)
-
+@two_shards
+async def test_plain_stubs_cannot_use_a_spread_topic(shards):
+    plain = PlainStubs(shards[0].leader())
+    async with any_client(shards) as client:
+        await client.create_topic("t", partition_count=2)
+        assert (await client.describe_topic("t")).shards == (0, 1)
         for partition in range(2):
+            place = {"topic": "t", "partition": partition}
+            append = log_pb2.ProduceBatchRequest(**place, records=RECORDS)
             for call in (
-                old.produce("t", b"", partition=partition),
-                old.produce("t", b"", partition=partition, expected_offset=0),
-                stream(partition),
-                transact(partition),
-                old.read(0, topic="t", partition=partition),
-                old.trim_topic("t", start_offset=0, partition=partition),
-                anext(old.consume("t", partition=partition)),
-                anext(old.consume("t", group="g")),
+                plain.log.Produce(log_pb2.ProduceRequest(**place)),
+                plain.log.Transact(log_pb2.TransactRequest(appends=[append])),
+                plain.log.Consume(log_pb2.ConsumeRequest(**place)),
+                plain.log.ConsumeBatch(log_pb2.ConsumeBatchRequest(**place)).read(),
+                plain.cluster.TrimTopic(log_pb2.TrimTopicRequest(**place)),
+                plain.groups.AttendGroup(attendance("t")),
             ):
-                with pytest.raises(InvalidRequest, match=UPGRADE):
-                    await asyncio.wait_for(call, 3)
-        assert await values_in(new) == []
-        assert not await new.list_groups()
+                assert REMEDY in (await refusal_of(call)).problem
+            with pytest.raises(InvalidRequest, match=REMEDY):
+                await plain.produce_batch(append)
+        assert await values_in(client) == []
+        assert not await client.list_groups()
 
 
 @two_shards
-async def test_released_client_knows_the_error_of_an_outage(shards):
+async def test_plain_stubs_know_the_error_of_an_outage(shards):
     shards[0].kill_all()
     await asyncio.sleep(3)
-    async with released_client(shards[1].leader(), timeout_s=1) as old:
-        with pytest.raises(NoLeader, match="shard 0") as raised:
-            await old.read(0)
-    assert type(raised.value) is NoLeader
+    error = await refusal_of(PlainStubs(shards[1].leader()).log.Consume(log_pb2.ConsumeRequest()))
+    assert type(error) is NoLeader
+    assert "shard 0" in error.problem
 
 
-@pytest.mark.parametrize("has_rule", [True, False])
+async def first_write(plain):
+    """Create the topic t, write to it as a producer, and return that request."""
+    await plain.cluster.CreateTopic(log_pb2.CreateTopicRequest(topic="t"))
+    opened = await plain.log.OpenProducer(log_pb2.OpenProducerRequest())
+    request = log_pb2.ProduceBatchRequest(
+        topic="t", records=RECORDS, producer_id=opened.producer_id, producer_epoch=opened.epoch
+    )
+    await plain.produce_batch(request)
+    return request
+
+
 @two_shards
-async def test_spreading_stops_released_clients_truthfully(shards, *, has_rule, monkeypatch):
-    if not has_rule:
-        monkeypatch.setattr(Writes, "may_repeat", lambda *_: False)
-    async with any_client(shards) as new, released_client(shards[0].leader()) as old:
-        await old.create_topic("t")
-        producer = await old.open_producer("t", answer_timeout_s=1)
-        consumers = [old.consume("t"), old.consume("t", group="g")]
-        with monkeypatch.context() as lost:
-            lost.setattr(ProduceBatchCall, "_respond", lambda *_: asyncio.Future())
-            unanswered = await producer.produce(b"written")
-            for consumer in consumers:
-                assert (await anext(consumer)).value == b"written"
-            await new.add_partitions("t", partition_count=2, shards=1, force=True)
-        await asyncio.wait([unanswered])
-        assert (unanswered.exception() is None) == has_rule
-        for consumer in consumers:
-            with pytest.raises(InvalidRequest, match=UPGRADE):
-                await anext(consumer)
+async def test_spreading_stops_plain_stubs_truthfully(shards):
+    plain = PlainStubs(shards[0].leader())
+    request = await first_write(plain)
+    async with any_client(shards) as client:
+        await client.add_partitions("t", partition_count=2, shards=1, force=True)
+    # A refusal would say that the first attempt has written nothing.
+    assert (await plain.produce_batch(request)).duplicate
+    request.sequence += 1
+    with pytest.raises(InvalidRequest, match=REMEDY):
+        await plain.produce_batch(request)
+
+
+@two_shards
+async def test_move_leaves_a_repeated_write_of_plain_stubs_in_doubt(shards):
+    plain = PlainStubs(shards[0].leader())
+    request = await first_write(plain)
+    await moving.move(shards, "t", to=1)
+    with pytest.raises(WrongShard):
+        await plain.produce_batch(request)

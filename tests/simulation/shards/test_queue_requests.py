@@ -1,14 +1,16 @@
-"""Share groups, the job routes of HTTP and workers of 0.4.0, on several shards."""
+"""Share groups, the job routes of HTTP and workers on plain stubs, on several shards."""
 
 import asyncio
 
+import grpc.aio
 import pytest
 
+from distlog.api.log.v1 import log_pb2
 from distlog.server.kafka.wire.error_codes import Code
 from tests.compat.kafka_parity.share_scenarios import ACCEPT
 from tests.simulation.consoles import basic
 from tests.simulation.queues.share_workers import Worker, node_of
-from tests.simulation.shards.python_clients import released_client
+from tests.simulation.shards.python_clients import PlainStubs
 from tests.simulation.shards.queue_jobs import Http, create, put, state_of
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
@@ -61,17 +63,29 @@ async def test_share_offsets_of_a_data_shard(shards):
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_released_worker_must_upgrade(shards):
+async def test_plain_worker_cannot_use_a_spread_topic(shards):
+    async def work(group):
+        stream = PlainStubs(shards[0].leader()).queues.Work()
+        configs = {"share.auto.offset.reset": "earliest"}
+        join = {"group": group, "member_id": "m", "topics": ["jobs"], "configs": configs}
+        await stream.write(log_pb2.WorkRequest(join=join, job_count_max=2).SerializeToString())
+        return stream
+
+    async def next_jobs(stream):
+        while not (response := await stream.read()).jobs:
+            pass
+        return response.jobs
+
     first = await create(shards, (0,))
     await put(shards[0], b"a")
-    async with released_client(shards[1].leader()) as client, asyncio.timeout(10):
-        async with client.queue("jobs", group="q", dead_letters=None) as jobs:
-            await (await anext(jobs)).accept()
-            await first.admin.add_partitions("jobs", 2, "1", allow_split=True)
-            with pytest.raises(Exception, match="upgrade it to distlog"):
-                await anext(jobs)
-        with pytest.raises(Exception, match="upgrade it to distlog"):
-            await anext(client.queue("jobs", group="other"))
+    async with asyncio.timeout(10):
+        running = await work("q")
+        await next_jobs(running)
+        await first.admin.add_partitions("jobs", 2, "1", allow_split=True)
+        await running.write(log_pb2.WorkRequest(renews=True).SerializeToString())
+        for stream in (running, await work("other")):
+            with pytest.raises(grpc.aio.AioRpcError, match="knows-shards: 1"):
+                await next_jobs(stream)
     assert first.queue_admin.names() == ["q"]
 
 

@@ -13,7 +13,7 @@ from confluent_kafka import ShareConsumer
 from distlog import SyncClient
 from distlog.testing import cluster
 from tests.support.paths import ROOT
-from tests.support.released import RELEASES, variables
+from tests.support.released import LAST_RELEASE, RELEASES, variables
 from tests.system.celery.project import Project, leader_of, url_of, wait
 from tests.system.queues.share_groups import CONFIGS, confirmed_jobs
 
@@ -137,7 +137,7 @@ def test_slow_tasks_move_with_default_settings(victim, tmp_path, figure):
 @pytest.mark.parametrize(
     ("source", "pool", "acks_late", "version"),
     [
-        (0, "prefork", False, "0.6.0"),
+        (0, "prefork", False, LAST_RELEASE),
         (1, "prefork", True, None),
         (1, "threads", False, None),
         (0, "solo", True, None),

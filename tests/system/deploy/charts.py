@@ -191,8 +191,8 @@ PLACED_CASE = Case(
     ),
 )
 INSTANCE = {"app.kubernetes.io/instance": "distlog"}
-# Two shards that the chart of 0.5.0 has installed.
-RUNNING = {"Service/distlog-s1-nodes": INSTANCE, "Pod/distlog-0": INSTANCE}
+# Two installed shards.
+RUNNING = {"Service/distlog-s1-nodes": INSTANCE}
 UPGRADE_CASES = (
     Case("shards-upgraded", ("insecure=true", "shards=2"), live=RUNNING),
     Case("shards-lowered", ("insecure=true", "lowerShardsTo=1"), live=RUNNING),

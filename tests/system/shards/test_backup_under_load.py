@@ -7,8 +7,7 @@ import pytest
 from distlog import Client
 from tests.support.backup_load import BackupLoad, flaws_in
 from tests.support.process_cluster import until
-from tests.support.released import RELEASES, variables
-from tests.system.commands import run, run_in_new_interpreter
+from tests.system.commands import run
 from tests.system.shards.backups import back_up, restore, transact
 
 
@@ -50,16 +49,10 @@ def test_part_never_passes_for_the_whole(make_cluster, tmp_path):
     url = str(tmp_path / "backups")
     cluster = make_cluster(["n1"])
     cluster.add_shard()
-    released = variables(RELEASES["0.4.0"].unpack(tmp_path / "release"))
 
     async def story():
         cluster.start()
         await cluster.all_ready()
-        arguments = ("backup", url, "--server", cluster["s1n1"].address, "--timeout", "3")
-        done = await run_in_new_interpreter(*arguments, variables=released)
-        assert done.status == 1
-        assert "0.5.0 or later" in done.errors, done
-        assert not list(tmp_path.glob("backups/*"))
         cluster.kill("n1")
         taken = await back_up(cluster, url, "--timeout", "1", status=1)
         assert (taken["absent_shards"], taken["is_complete"]) == ([0], False)

@@ -2,8 +2,6 @@
 
 import asyncio
 import json
-import subprocess
-import sys
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -11,9 +9,8 @@ import pytest
 
 from distlog import Client, Rule, SyncClient
 from distlog.errors import NotAuthenticated, NotAuthorized
-from tests.support.commands import distlog, environment
+from tests.support.commands import distlog
 from tests.support.issuer import running_issuer
-from tests.support.released import RELEASES, variables
 
 LINES = [f"{number:02}" for number in range(40)]
 
@@ -52,17 +49,6 @@ async def test_commands_on_two_shards(make_cluster, tmp_path):
         assert bool(done.code) == fails
         return done.error if fails else done.output.decode()
 
-    def released(command):
-        return subprocess.run(
-            [sys.executable, "-m", "distlog", *command.split(), "--server", address],
-            env=environment(**variables(RELEASES["0.4.0"].source)),
-            input="old\n",
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-
     assert "on shard 1" in await run("topic create t")
     assert "shard 5" in await run("topic create u --shards 5", fails=True)
     split = "topic configure t --partitions 2 --shards all"
@@ -84,11 +70,6 @@ async def test_commands_on_two_shards(make_cluster, tmp_path):
     (path,) = (tmp_path / "export").rglob("settings.json")
     path.write_text(path.read_text().replace((await cluster.status("s1n1")).cluster_id, "earlier"))
     assert "shard 1 was replaced" in await run(export, fails=True)
-
-    for command in ("topic create old", "produce --topic old"):
-        assert released(command).returncode == 0
-    assert released("consume --topic old").stdout == "old\n"
-    assert "upgrade it to distlog 0.5.0" in released("produce --topic t").stderr
 
     cluster.kill("s1n1")
     address = cluster["n1"].address

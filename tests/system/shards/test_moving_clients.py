@@ -1,4 +1,4 @@
-"""Python programs of this version and of 0.5.0 work while their topic moves between real shards."""
+"""Python programs of this and the last release work while their topic moves between real shards."""
 
 import asyncio
 import sys
@@ -79,7 +79,10 @@ async def test_programs_follow_their_topics(cluster, figure):
     cluster.start()
     cluster.add_shard().start()
     await cluster.all_ready()
-    versions = {"new": {}, "old": released.variables(released.RELEASES["0.5.0"].source)}
+    versions = {
+        "new": {},
+        "old": released.variables(released.RELEASES[released.LAST_RELEASE].source),
+    }
     programs = {
         topic: await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", PROGRAM, address, topic),

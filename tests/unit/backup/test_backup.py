@@ -59,7 +59,7 @@ from distlog.storage.data_directory import DataDirectory
 from tests.simulation.backups.instants import Instant, Replay, from_any, ignore, objects_of
 from tests.support.faulty_store import FaultyStore
 from tests.support.process_cluster import ProcessCluster, until
-from tests.support.released import RELEASES
+from tests.support.released import LAST_RELEASE, RELEASES
 from tests.support.stores import new_store_url, store_at
 
 Capture = pytest.CaptureFixture[str]
@@ -776,7 +776,7 @@ def test_without_a_store_the_history_goes_to_the_disk(
     assert [values_in(path, topic) for topic in ("gone", "events", "history")] == [VALUES] * 3
 
 
-@pytest.mark.parametrize("version", ["0.4.0", "this"])
+@pytest.mark.parametrize("version", [LAST_RELEASE, "this"])
 def test_restore_holds_its_backup_against_a_prune(
     repository, store_url, tmp_path, monkeypatch, version
 ):

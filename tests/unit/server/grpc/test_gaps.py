@@ -1,22 +1,20 @@
-"""Each gRPC call skips gaps or names them.  Clients before 0.3.0 stop at the first gap."""
+"""Each gRPC call skips gaps or names them.  A reader of batches must say that it can."""
 
 from __future__ import annotations
 
-import asyncio
 import io
-import sys
 from itertools import accumulate
 
+import grpc.aio
 import pytest
 
 from distlog import Client
 from distlog.api.log.v1 import log_pb2
 from distlog.cli.records import consume
 from distlog.errors import OffsetInGap
-from tests.support.commands import environment, parsed
+from tests.support.commands import parsed
 from tests.support.gaps import numbered_block
 from tests.support.grpc_server import Serving, serve
-from tests.support.released import RELEASES, variables
 from tests.support.running import run_by
 
 # The stored blocks, with a text for each batch.  Each character is one offset: "r" is a record, "-"
@@ -78,39 +76,15 @@ async def test_command_counts_records_not_offsets(server: Serving) -> None:
         assert output.getvalue() == b"".join(b"%d\n" % each for each in offsets)
 
 
-RELEASED_READER = """
-import asyncio, sys
-from distlog.client import Client
-from distlog.errors import InvalidRequest
-
-async def main():
-    async with Client([sys.argv[1]]) as client:
-        for start in 0, 5, 21:
-            try:
-                async with client.consume(start=start) as records:
-                    async for record in records:
-                        print(record.offset, record.value.decode(), sep="=", end=" ")
-            except InvalidRequest as error:
-                print(str(error).partition(" or later")[0])
-
-asyncio.run(main())
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("version", [name for name in RELEASES if RELEASES[name].is_early])
-def test_released_client_is_told_to_upgrade(version: str) -> None:
-    source = RELEASES[version].source
-
-    async def body(server: Serving) -> None:
-        reader = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-c", RELEASED_READER, await fill(server)),
-            env=environment(**variables(source)),
-            stdout=asyncio.subprocess.PIPE,
-        )
-        output, _ = await reader.communicate()
-        advice = "client: upgrade it to distlog 0.3"
-        read = ("0=0 1=1 2=2", "5=5 6=6", "21=21")
-        assert output.decode().splitlines() == [f"{each} {advice}" for each in read]
-
-    serve(body)
+@run_by(serve)
+async def test_batches_end_at_a_gap_unless_the_reader_knows_gaps(server: Serving) -> None:
+    await fill(server)
+    for start, end in ((0, 3), (5, 7), (21, 22)):
+        stream = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest(offset=start))
+        offset = start
+        while offset < end:
+            response = await stream.read()
+            offset = response.base_offset + response.record_count
+        assert offset == end
+        with pytest.raises(grpc.aio.AioRpcError, match="it cannot skip the gaps"):
+            await stream.read()
