@@ -1,7 +1,7 @@
 """Tells how near the replicated tables are to their limits, for the metrics and `distlog doctor`.
 
-A full table evicts the entry that was unused for longest, which harms nobody unless its client is
-still at work.  So only the entries in use count.
+A full table of producers or ids evicts the entry that was unused for longest, which harms nobody
+unless its client is still at work.  So only their entries in use count.
 """
 
 from __future__ import annotations
@@ -26,4 +26,5 @@ def limit_fills(state: StateMachine, now_ms: int) -> dict[str, float]:
     }
     if not state.shards.is_data_shard:
         fills["partitions"] = len(state.topic_table.partitions_by_name) / PARTITION_COUNT_MAX
+        fills["groups"] = state.groups.fill
     return fills

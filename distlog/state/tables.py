@@ -18,6 +18,7 @@ from distlog.base.levels import (
     DORMANT_WINDOWS_LEVEL,
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
+    KEPT_OFFSETS_LEVEL,
     ORPHANS_LEVEL,
 )
 from distlog.base.listeners import Listeners
@@ -223,6 +224,7 @@ class State:
     def set_level(self, level: int) -> None:
         self.level = level
         self.groups.is_legacy = level < GROUP_LIFETIME_LEVEL
+        self.groups.keeps_offsets = level >= KEPT_OFFSETS_LEVEL
         self.kafka_producers.keeps_idle = level >= DORMANT_WINDOWS_LEVEL
         self.level_raised.notify()
 

@@ -165,7 +165,7 @@ def test_groups_users_and_rules_are_kept(release: Path) -> None:
     groups = machine.groups
     offsets = {name: sorted(map(list, groups.offsets_of(name))) for name in groups.names()}
     assert offsets == expected["groups"]
-    assert groups.lifetime_ms == expected.get("offset_lifetime_ms", 45 * 24 * 3600 * 1000)
+    assert groups.lifetime_ms == expected.get("offset_lifetime_ms")
     assert {groups.find(name).member_ids for name in offsets} == {frozenset({"worker-1"})}
     users = {user.name: user.credentials[0] for user in machine.users.all()}
     assert users.keys() == expected["passwords"].keys()

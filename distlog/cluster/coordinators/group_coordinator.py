@@ -70,7 +70,6 @@ from distlog.state.groups.consumer_protocol import (
     decode_assignments,
 )
 from distlog.state.groups.cooperative import (
-    PROTOCOL,
     CooperativeGroup,
     CooperativeMember,
     HeartbeatRequest,
@@ -80,6 +79,7 @@ from distlog.state.groups.epochs import JOINING, LEAVING, PROTOCOLS
 from distlog.state.groups.limits import SESSIONS, STORED
 from distlog.state.groups.stored import (
     NAME_SIZE_MAX,
+    PROTOCOL,
     StoredGroup,
     StoredMember,
     check_group_name,
@@ -258,6 +258,7 @@ class GroupCoordinator:
         is_reserved = not {PROTOCOL, *PROTOCOLS}.isdisjoint(names)
         if is_reserved or any(len(text) > NAME_SIZE_MAX for text in texts):
             return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
+        await self._admit(name)
         self._reserve_memory(sum(len(text) + len(data) for text, data in request.protocols))
         try:
             running, group = self._enter(name, ClassicGroup)
@@ -374,6 +375,8 @@ class GroupCoordinator:
 
         Raises the errors of `member_heartbeat`, except for TopicNotFound.
         """
+        if request.epoch == JOINING:
+            await self._admit(name)
         known = self.subscription_of(name, request.member_id)
         has_grown = request.resolved is not known and request.resolved.size > known.size
         if request.epoch == JOINING or has_grown:
@@ -427,6 +430,7 @@ class GroupCoordinator:
             member.topics
         )
         if not is_known:
+            await self._admit(name)
             self._reserve_memory(sum(map(len, request.topics)))
         running, group = self._enter(name, CooperativeGroup)
         future: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
@@ -722,6 +726,23 @@ class GroupCoordinator:
             stored = stored or StoredGroup(name)
             running = self._begin(stored, kind)
         return running, cast(Group, running.group)
+
+    async def _admit(self, name: str) -> None:
+        """Raise InvalidRequest if a full table has no room for the group.  Waits only to raise.
+
+        The state would refuse the rebalance too, but Kafka's clients would retry that silently.
+        """
+        self._lead()
+        state = self._known_state
+        refused = state.groups.check_admission(name, max(state.now_ms, self._clock.wall_ms()))
+        if refused is None:
+            return
+        if self._throttle.allows(self._now):
+            # The response to JoinGroup has no room for the remedy.
+            logger.warning(
+                "consumer group refused group=%r problem=%s", name[:NAME_SIZE_MAX], refused
+            )
+        raise await self._confirmed_refusal(refused)
 
     def _reserve_memory(self, subscription_size: int) -> None:
         """Count a subscription towards the memory of all members.

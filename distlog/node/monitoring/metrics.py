@@ -329,7 +329,7 @@ CHAPTERS = (
             _gauge("kafka_producer_windows_max", "The limit of kafka_producer_windows."),
             _gauge(
                 "limit_fill_ratio",
-                "Used share of the limit of `partitions` or `open_transactions`, or of "
+                "Used share of the limit of `partitions`, `groups` or `open_transactions`, or of "
                 "`producers`, `kafka_producer_windows` or `transactional_ids` that were used "
                 "within ten minutes. Only the leader reports it.",
                 "limit",

@@ -48,12 +48,10 @@ from distlog.state.groups.consumer_protocol import (
     encode_subscription,
 )
 from distlog.state.groups.limits import SESSIONS, STORED, SessionLimits, StoredLimits
-from distlog.state.groups.stored import StoredGroup, StoredMember
+from distlog.state.groups.stored import PROTOCOL, StoredGroup, StoredMember
 
 # The response to a request that was overtaken by a later one.
 OUTDATED = InvalidRequest("number", "this member has sent a later request")
-# The protocol name of such a group.  Kafka clients put the name of their assignor in this field.
-PROTOCOL = "distlog"
 # How long a member at its end waits for a partition that a live owner has yet to release.
 # After that time, the owner keeps the partition.
 END_WAIT_S = 1.0

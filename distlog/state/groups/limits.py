@@ -23,11 +23,11 @@ class StoredLimits:
     # Number of members in a group, and the size of their subscriptions and assignments.
     member_count_max: int = 1000
     group_size_max: int = 4 << 20
-    # How long a group with offsets but without members stays after its last use, in replicated
-    # time.
-    # This is the default of the operator's setting, and outlasts a monthly job.
-    lifetime_ms: int = 45 * DAY_MS
-    # The maximum of that setting.
+    # The share of the limit of groups, offsets or rows at which the table of groups is full.
+    full_share: float = 0.9
+    # A full table may evict a group that has been idle for longer than this, in replicated time.
+    abandoned_ms: int = 45 * DAY_MS
+    # The maximum lifetime that an operator can give to offsets.
     lifetime_ms_max: int = 1 << 62
     # The lifetime of a group with neither offsets nor members: long enough to look at the group.
     unused_lifetime_ms: int = 5 * 60 * 1000

@@ -5,9 +5,14 @@ stores them as they are; docs/change/formats.md describes their bytes.  A commit
 its topic by id.  So the offset is deleted with the topic, and a new topic with the same name starts
 without offsets.
 
-A group without members is *idle*, and an idle group without offsets is *unused*.  Idle groups
-expire.  They are also evicted when the table is full: first the unused groups, then the group that
-has been idle longest.
+A group without members is *idle*.  An idle group is *unused* if it has no offsets, and *abandoned*
+if its last use was over 45 days ago.  Unused groups expire, and the others only if an operator has
+set a lifetime.
+
+A table is *full* at 90 % of any of its limits.  It then evicts the unused groups, and the abandoned
+ones, the oldest first.  If that makes no room, it admits no group without members and offsets.  The
+last 10 % are for the admitted groups: a Kafka consumer that can join but cannot commit would skip
+records after each restart.
 """
 
 from __future__ import annotations
@@ -48,6 +53,12 @@ EARLIEST = -2
 # How many groups each command checks for their age, below cluster level 4.
 EXPIRED_AT_ONCE_COUNT = 16
 PLACEHOLDER_ID = "lost-history"
+# The protocol name of distlog's own groups.  Kafka's clients put their assignor in this field.
+PROTOCOL = "distlog"
+MAKE_ROOM = (
+    "let idle groups expire with `distlog group lifetime`, or delete some with `distlog group "
+    "delete`"
+)
 
 TEXT_SIZE = struct.Struct("<H")
 BYTES_SIZE = struct.Struct("<I")
@@ -239,6 +250,14 @@ class FieldReader:
 # --- The table -----------------------------------------------------------------------------------
 
 
+class _Usage(NamedTuple):
+    """What the limits of the table count."""
+
+    group_count: int
+    offset_count: int
+    rows_size: int
+
+
 @dataclass(slots=True, eq=False)
 class _AppliedGroup:
     """The applied state of one group."""
@@ -274,6 +293,12 @@ class _AppliedGroup:
         """
         return self.offset_count > 0, self.used_ms, self.stored.name
 
+    @property
+    def size(self) -> int:
+        """The size of all rows of the group."""
+        rows = chain.from_iterable(each.values() for each in self.offsets.values())
+        return len(self.row) + sum(map(len, rows))
+
     def keep_time(self) -> None:
         """Copy the time of the last change into the group's own row.
 
@@ -292,11 +317,14 @@ class GroupTable:
         # Number of committed offsets, and size of all rows.
         self.offset_count = 0
         self.rows_size = 0
-        # How long an idle group keeps its offsets; 0: for ever.
-        self.lifetime_ms = limits.lifetime_ms
+        # How long an idle group keeps its offsets; 0: for ever; None: nobody has set a lifetime.
+        self.lifetime_ms: int | None = None
         # True below cluster level 4.  The rules of 0.2.0 then apply: a full table refuses new
         # groups and offsets, and each command expires some groups.
         self.is_legacy = True
+        # False below cluster level 11.  A table is then full only beyond a limit, and evicts any
+        # idle group.
+        self.keeps_offsets = False
         # Called for each group that expires or is evicted.
         self.deleted: Listeners[[DeletedGroup]] = Listeners()
         # Called with the name of a group after `remove_members`.
@@ -306,10 +334,8 @@ class GroupTable:
         # Called for a commit that changes an offset: with the group, the new offset, the old one,
         # and the time since which the group was at the old one.
         self.moved: Listeners[[str, CommittedOffset, int, int]] = Listeners()
-        # The room that eviction can make: the number of idle groups and of their offsets, and the
-        # size of the unused groups.
-        self._idle_count = 0
-        self._idle_offset_count = 0
+        # The number and the size of the unused groups.
+        self._unused_count = 0
         self._unused_size = 0
         # A heap with the rank of every idle group.
         # The heap also keeps outdated ranks, until it is rebuilt.
@@ -355,12 +381,16 @@ class GroupTable:
             (self.lifetime_ms,) = LIFETIME.unpack(row)
 
     def setting_rows(self) -> list[bytes]:
-        """Return the row that stores the lifetime of offsets; no row for the default lifetime."""
-        is_default = self.lifetime_ms == self._limits.lifetime_ms
-        return [] if is_default else [LIFETIME.pack(self.lifetime_ms)]
+        """Return the row that stores the lifetime of offsets; no row if nobody has set one."""
+        return [] if self.lifetime_ms is None else [LIFETIME.pack(self.lifetime_ms)]
 
     def __len__(self) -> int:
         return len(self._groups)
+
+    @property
+    def fill(self) -> float:
+        """The used share of the nearest limit.  Unused groups do not count."""
+        return self._fill_of(self._usage_without_unused())
 
     def names(self) -> list[str]:
         """Return the names of all groups in the order of their last use, the oldest first."""
@@ -401,6 +431,14 @@ class GroupTable:
                 for topic in names & group.subscribed_topics():
                     yield name, topic_ids[topic]
 
+    def awaits_start(self, name: str, topic_id: int) -> bool:
+        """Tell whether a group of distlog's protocol has no offset in a topic yet.
+
+        Any offset would tell its members that the group has found its start in all partitions.
+        """
+        group = self._groups[name]
+        return group.stored.protocol == PROTOCOL and topic_id not in group.offsets
+
     def used_ms(self, name: str) -> int:
         """Return when a group last committed or changed its members; 0 if it is unknown."""
         found = self._groups.get(name)
@@ -418,29 +456,89 @@ class GroupTable:
         return found.repeated_since_ms.get((topic_id, partition)) or int(TIME.unpack_from(row)[0])
 
     def expired(self, now_ms: int) -> Iterator[str]:
-        """Yield the names of the groups that `expire` would delete at this time."""
-        return (name for name, group in self._groups.items() if self._is_expired(group, now_ms))
+        """Yield the names of the groups whose lifetime is over at this time."""
+        for name, group in self._groups.items():
+            if self._is_expired(group, now_ms, self.lifetime_ms or 0):
+                yield name
 
-    def _is_expired(self, group: _AppliedGroup, now_ms: int) -> bool:
-        lifetime_ms = self.lifetime_ms if group.offset_count else self._limits.unused_lifetime_ms
+    def _is_expired(self, group: _AppliedGroup, now_ms: int, offset_lifetime_ms: int) -> bool:
+        lifetime_ms = offset_lifetime_ms if group.offset_count else self._limits.unused_lifetime_ms
         return not group.member_ids and 0 < lifetime_ms < now_ms - group.used_ms
+
+    # --- Room ------------------------------------------------------------------------------------
+
+    def _fill_of(self, usage: _Usage) -> float:
+        limits = self._limits
+        return max(
+            usage.group_count / limits.group_count_max,
+            usage.offset_count / limits.offset_count_max,
+            usage.rows_size / limits.rows_size_max,
+        )
+
+    def _usage_without_unused(self) -> _Usage:
+        group_count = len(self._groups) - self._unused_count
+        return _Usage(group_count, self.offset_count, self.rows_size - self._unused_size)
+
+    def _usages(self, now_ms: int, spared: _AppliedGroup | None = None) -> Iterator[_Usage]:
+        """Yield the usage after the eviction of the unused groups, and then of each further one."""
+        if self.is_legacy:
+            yield _Usage(len(self._groups), self.offset_count, self.rows_size)
+            return
+        usage = self._usage_without_unused()
+        yield usage
+        for group in self._groups.values():
+            if group.member_ids or not group.offset_count or group is spared:
+                continue
+            if not self._may_lose_offsets(group.used_ms, now_ms):
+                # All further idle groups are younger.
+                return
+            usage = _Usage(
+                usage.group_count - 1,
+                usage.offset_count - group.offset_count,
+                usage.rows_size - (group.size if self.keeps_offsets else 0),
+            )
+            yield usage
+
+    def _may_lose_offsets(self, used_ms: int, now_ms: int) -> bool:
+        return not self.keeps_offsets or now_ms - used_ms > self._limits.abandoned_ms
+
+    def _needs_room(self, *, at_cost_of_offsets: bool) -> bool:
+        limits = self._limits
+        usage = _Usage(len(self._groups), self.offset_count, self.rows_size)
+        if self.keeps_offsets:
+            return self._fill_of(usage) > limits.full_share
+        if at_cost_of_offsets:
+            usage = usage._replace(rows_size=0)
+        return self._fill_of(usage) > 1
 
     # --- Check -----------------------------------------------------------------------------------
 
-    def check_store(self, group: StoredGroup) -> DistlogError | None:
+    def check_admission(self, name: str, now_ms: int) -> DistlogError | None:
+        """Return why a group can neither get members nor commit, or None."""
+        found = self._groups.get(name)
+        if not self.keeps_offsets or (found and (found.member_ids or found.offset_count)):
+            return None
+        limits = self._limits
+        if any(self._fill_of(each) < limits.full_share for each in self._usages(now_ms)):
+            return None
+        problem = (
+            f"the cluster takes no new consumer group, because its {len(self)} groups and their "
+            f"{self.offset_count} offsets fill {self.fill:.0%} of their table: {MAKE_ROOM}"
+        )
+        return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
+
+    def check_store(self, group: StoredGroup, now_ms: int) -> DistlogError | None:
         """Return why a rebalance cannot be stored, or None."""
         found = self._groups.get(group.name)
-        if found is None:
-            refused = self._check_new(group.name)
-            if refused is not None:
-                return refused
-        elif group.generation < found.stored.generation:
+        if (found is None or group.members) and (refused := self._check_group(group.name, now_ms)):
+            return refused
+        if found is not None and group.generation < found.stored.generation:
             return GroupGenerationOld(group.name, group.generation, found.stored.generation)
         size_max = self._limits.rows_size_max
-        if self._is_too_large and group.members:
+        if group.members and self._is_too_large(now_ms, found):
             old_size = 0 if found is None else len(found.row)
             if TIME.size + len(encode_group(group)) > old_size:
-                what = "the state of consumer groups in bytes (delete unused groups)"
+                what = "the state of consumer groups in bytes (see `distlog group lifetime`)"
                 return Overloaded(what, size_max)
         return None
 
@@ -450,6 +548,7 @@ class GroupTable:
         member_id: str,
         generation: int,
         offsets: Sequence[CommittedOffset],
+        now_ms: int,
         *,
         is_transactional: bool = False,
     ) -> DistlogError | None:
@@ -473,17 +572,18 @@ class GroupTable:
                 return GroupGenerationOld(name, generation, max(epoch_in(own.assignment), 0))
         elif generation != found.stored.generation:
             return GroupGenerationOld(name, generation, found.stored.generation)
-        if found is None and (refused := self._check_new(name)):
+        if refused := self._check_group(name, now_ms):
             return refused
         if any(len(offset.metadata.encode()) > limits.metadata_size_max for offset in offsets):
             problem = f"must have at most {limits.metadata_size_max} bytes per partition"
             return InvalidRequest("metadata", problem, cause=causes.OFFSET_METADATA_TOO_LARGE)
-        if self._has_room(found, offsets):
-            return None
+        return None if self._has_room(found, offsets, now_ms) else self._too_many_offsets()
+
+    def _too_many_offsets(self) -> InvalidRequest:
+        limits = self._limits
         problem = (
             f"the groups have committed {self.offset_count} offsets, but the limit is "
-            f"{limits.offset_count_max} offsets and {limits.rows_size_max >> 20} MiB: delete "
-            "unused groups"
+            f"{limits.offset_count_max} offsets and {limits.rows_size_max >> 20} MiB: {MAKE_ROOM}"
         )
         return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
 
@@ -502,34 +602,52 @@ class GroupTable:
                 return False
         return generation == found.stored.generation
 
-    def _has_room(self, group: _AppliedGroup | None, offsets: Sequence[CommittedOffset]) -> bool:
+    def _has_room(
+        self, group: _AppliedGroup | None, offsets: Sequence[CommittedOffset], now_ms: int
+    ) -> bool:
         """Tell whether a group can store these offsets, if need be by evicting other groups."""
         known = {} if group is None else group.offsets
         room = self._limits.offset_count_max - self.offset_count
-        must_not_grow = self._is_too_large or (self.is_legacy and len(offsets) > room)
-        if must_not_grow:
+        if self._is_too_large(now_ms, group) or (self.is_legacy and len(offsets) > room):
             for each in offsets:
                 old_row = known.get(each.topic_id, {}).get(each.partition)
                 if _grows(old_row, each):
                     return False
         if self.is_legacy or len(offsets) <= room:
             return True
-        # Eviction can free the offsets of all other idle groups.
-        room += self._idle_offset_count
-        if group is not None and not group.member_ids:
-            room -= group.offset_count
         new_partitions = {
             (each.topic_id, each.partition)
             for each in offsets
             if each.partition not in known.get(each.topic_id, ())
         }
-        return len(new_partitions) <= room
+        if self.keeps_offsets and not new_partitions:
+            # Transactions can take the table beyond its limit, because their commit cannot fail.
+            return True
+        return self._fits(len(new_partitions), now_ms, group)
 
-    @property
-    def _is_too_large(self) -> bool:
+    def _fits(self, offset_count: int, now_ms: int, spared: _AppliedGroup | None = None) -> bool:
+        """Tell whether so many further offsets are within the limit, if need be after eviction."""
+        count_max = self._limits.offset_count_max - offset_count
+        return any(each.offset_count <= count_max for each in self._usages(now_ms, spared))
+
+    def _is_too_large(self, now_ms: int, spared: _AppliedGroup | None = None) -> bool:
         """Tell whether the rows exceed their size limit, even after eviction."""
-        evictable = 0 if self.is_legacy else self._unused_size
-        return self.rows_size - evictable > self._limits.rows_size_max
+        size_max = self._limits.rows_size_max
+        if self.rows_size <= size_max:
+            return False
+        return all(each.rows_size > size_max for each in self._usages(now_ms, spared))
+
+    def check_added(self, offset_count: int, now_ms: int) -> DistlogError | None:
+        """Return why `begin_partitions` cannot store so many offsets, or None."""
+        if not offset_count or (
+            self._fits(offset_count, now_ms) and not self._is_too_large(now_ms)
+        ):
+            return None
+        problem = (
+            f"the topic's consumer groups need {offset_count} offsets for the new partitions, and "
+            f"the table of offsets lacks the room: {MAKE_ROOM}"
+        )
+        return InvalidRequest("partition_count", problem)
 
     def check_lifetime(self, lifetime_ms: int) -> DistlogError | None:
         """Return why this cannot be the lifetime of offsets, or None."""
@@ -546,19 +664,22 @@ class GroupTable:
             return GroupNotEmpty(name, len(found.member_ids))
         return None
 
-    def _check_new(self, name: str) -> DistlogError | None:
+    def _check_group(self, name: str, now_ms: int) -> DistlogError | None:
+        if name in self._groups:
+            return self.check_admission(name, now_ms)
         if not is_group_name(name):
             return InvalidRequest(
                 "group",
                 f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters",
                 cause=causes.GROUP_NOT_STORABLE,
             )
-        evictable = 0 if self.is_legacy else self._idle_count
-        if len(self._groups) - evictable < self._limits.group_count_max:
+        if self.keeps_offsets:
+            return self.check_admission(name, now_ms)
+        if any(each.group_count < self._limits.group_count_max for each in self._usages(now_ms)):
             return None
         problem = (
-            f"a cluster can have at most {self._limits.group_count_max} consumer groups: delete "
-            "some with `distlog group delete`"
+            f"a cluster can have at most {self._limits.group_count_max} consumer groups: "
+            f"{MAKE_ROOM}"
         )
         return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
 
@@ -626,6 +747,23 @@ class GroupTable:
             # The topics were deleted in the meantime, so no row of an offset has this time.
             found.keep_time()
 
+    def begin_partitions(
+        self, names: Iterable[str], topic_id: int, partitions: range, now_ms: int
+    ) -> None:
+        """Store offset 0 in a topic's new partitions for these groups.  That is no use of them."""
+        starts = {each: encode_offset(CommittedOffset(topic_id, each, 0)) for each in partitions}
+        for name in names:
+            group = self._groups[name]
+            self._count_idle(group, -1)
+            prefix = TIME.pack(group.used_ms) + encode_text(name)
+            rows = {partition: prefix + start for partition, start in starts.items()}
+            group.offsets.setdefault(topic_id, {}).update(rows)
+            group.offset_count += len(rows)
+            self.offset_count += len(rows)
+            self.rows_size += sum(map(len, rows.values()))
+            self._count_idle(group, 1)
+        self._make_room(now_ms)
+
     def _note_commit(
         self, group: _AppliedGroup, new: CommittedOffset, old_row: bytes, prefix_size: int
     ) -> None:
@@ -665,11 +803,20 @@ class GroupTable:
             if rows is not None:
                 self._offsets_removed(group, list(rows.values()))
 
+    def set_lifetime(self, lifetime_ms: int) -> None:
+        """Set the lifetime of offsets.  Below cluster level 11, 45 days stand for no setting."""
+        is_default = not self.keeps_offsets and lifetime_ms == self._limits.abandoned_ms
+        self.lifetime_ms = None if is_default else lifetime_ms
+
     def expire(self, names: Iterable[str], now_ms: int) -> None:
-        """Delete each named group that has been idle for longer than its lifetime."""
+        """Delete each named group that has been idle for longer than its lifetime.
+
+        Without a lifetime, only the leaders of older releases have named groups with offsets.
+        """
+        lifetime_ms = self._limits.abandoned_ms if self.lifetime_ms is None else self.lifetime_ms
         for name in names:
             group = self._groups.get(name)
-            if group is not None and self._is_expired(group, now_ms):
+            if group is not None and self._is_expired(group, now_ms, lifetime_ms):
                 self._delete(group, DeletionCause.EXPIRED, now_ms)
 
     def _expire_some(self, now_ms: int, but: str = "") -> None:
@@ -687,37 +834,34 @@ class GroupTable:
 
     def _put_last(self, group: _AppliedGroup, now_ms: int) -> None:
         """Move a changed group to the end of the table, and evict others to meet the limits."""
-        limits = self._limits
         own_name = group.stored.name
         group.used_ms = now_ms
         self._groups[own_name] = group
+        self._make_room(now_ms, spared=group)
+        self._count_idle(group, 1)
+
+    def _make_room(self, now_ms: int, spared: _AppliedGroup | None = None) -> None:
         while self._ranks and not self.is_legacy:
             rank = self._ranks[0]
-            has_offsets, _, name = rank
-            is_full = (
-                len(self._groups) > limits.group_count_max
-                or self.offset_count > limits.offset_count_max
-            )
-            # The size limit evicts only groups without offsets.  Otherwise a few clients with large
-            # metadata could delete the offsets of all idle groups.
-            if not is_full and (has_offsets or self.rows_size <= limits.rows_size_max):
+            has_offsets, used_ms, name = rank
+            if not self._needs_room(at_cost_of_offsets=has_offsets):
+                break
+            if has_offsets and not self._may_lose_offsets(used_ms, now_ms):
                 break
             heapq.heappop(self._ranks)
             idle = self._groups.get(name)
-            if idle is not None and idle is not group and not idle.member_ids and idle.rank == rank:
+            if idle and idle is not spared and not idle.member_ids and idle.rank == rank:
                 self._delete(idle, DeletionCause.EVICTED, now_ms)
-        self._count_idle(group, 1)
 
     def _count_idle(self, group: _AppliedGroup, sign: int) -> None:
-        """Update the totals of idle groups for one group.
+        """Update the totals of unused groups, and the ranks, for one group.
 
         Call this with the sign -1 before the group changes, and with 1 afterwards.
         """
         if group.member_ids:
             return
-        self._idle_count += sign
-        self._idle_offset_count += sign * group.offset_count
         if not group.offset_count:
+            self._unused_count += sign
             self._unused_size += sign * len(group.row)
         if sign < 0:
             return
@@ -747,8 +891,7 @@ class GroupTable:
         del self._groups[group.stored.name]
         self._count_idle(group, -1)
         self.offset_count -= group.offset_count
-        rows = chain.from_iterable(each.values() for each in group.offsets.values())
-        self.rows_size -= len(group.row) + sum(map(len, rows))
+        self.rows_size -= group.size
         self.dropped.notify(group.stored.name)
 
 

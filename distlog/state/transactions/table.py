@@ -386,7 +386,12 @@ class TransactionTable:
         refused = (
             self._check_write(row, Participant(command.group), may_join=command.may_join)
             or self._groups.check_commit(
-                command.group, command.member_id, command.generation, offsets, is_transactional=True
+                command.group,
+                command.member_id,
+                command.generation,
+                offsets,
+                now_ms,
+                is_transactional=True,
             )
             or self.staged.check(row.transactional_id, command.group, offsets)
         )

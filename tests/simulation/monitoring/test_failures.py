@@ -24,8 +24,10 @@ from distlog.security.files import DiskFileReader
 from distlog.security.policy import Permission
 from distlog.security.tls import Credentials
 from distlog.server.common.authorization import follow_policy
+from distlog.server.grpc import group_service
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.configs import MIRROR_SYNCED
+from distlog.state.groups.limits import STORED
 from tests.compat.kafka_parity.scenarios import producing
 from tests.simulation.monitoring.watched import watching
 from tests.simulation.object_store.replays import MemoryStore
@@ -300,6 +302,41 @@ def test_table_is_near_its_limit_only_while_in_use(limit, place, fill):
         assert await watched.doctor() == []
 
     watching(story)
+
+
+@run_by(watching)
+async def test_groups_with_random_names(watched):
+    lower_limit(watched, "groups", "_limits", "group_count_max")
+    await watched.client.create_topic("t")
+    for number in range(8):
+        await commit(watched, 0, f"g{number}")
+    await watched.minutes(2)
+    await expect_silence(watched)
+    watched.fails_now()
+    await commit(watched, 0, "g8")
+    await watched.minutes(1)
+    assert await watched.doctor() == ["limit groups"]
+    await watched.client.set_offset_lifetime(60_000)
+    await watched.minutes(4)
+    expect(watched, {"LimitNear groups": 1}, ended={"LimitNear groups"})
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+def test_abandoned_group_holds_finished_records(shard, monkeypatch):
+    monkeypatch.setattr(group_service, "STORED", replace(STORED, abandoned_ms=90_000))
+
+    async def story(watched):
+        configs = {"distlog.trim.finished.enable": "true"}
+        await watched.client.create_topic("t", shards=shard, configs=configs)
+        await commit(watched, 0)
+        await commit(watched, 0, "harmless", "default")
+        await write(watched)
+        await watched.minutes(1)
+        assert await watched.doctor() == []
+        await watched.minutes(1)
+        assert await watched.doctor() == ["group g"]
+
+    watching(story, shard + 1)
 
 
 @run_by(watching)

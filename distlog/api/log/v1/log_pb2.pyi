@@ -1757,7 +1757,7 @@ class ListGroupsResponse(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[_Union[GroupSummary, _Mapping]]] = ...) -> None: ...
 
 class GroupSummary(_message.Message):
-    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "topic_lags", "offset_sum", "stalled_ms", "lost_count", "first_loss_age_ms", "last_loss_age_ms", "unavailable_shards")
+    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "topic_lags", "offset_sum", "stalled_ms", "lost_count", "first_loss_age_ms", "last_loss_age_ms", "held_topics", "unavailable_shards")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
@@ -1770,6 +1770,7 @@ class GroupSummary(_message.Message):
     LOST_COUNT_FIELD_NUMBER: _ClassVar[int]
     FIRST_LOSS_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_LOSS_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    HELD_TOPICS_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     state: str
@@ -1783,8 +1784,9 @@ class GroupSummary(_message.Message):
     lost_count: int
     first_loss_age_ms: int
     last_loss_age_ms: int
+    held_topics: _containers.RepeatedScalarFieldContainer[str]
     unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., topic_lags: _Optional[_Iterable[int]] = ..., offset_sum: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., lost_count: _Optional[int] = ..., first_loss_age_ms: _Optional[int] = ..., last_loss_age_ms: _Optional[int] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., topic_lags: _Optional[_Iterable[int]] = ..., offset_sum: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., lost_count: _Optional[int] = ..., first_loss_age_ms: _Optional[int] = ..., last_loss_age_ms: _Optional[int] = ..., held_topics: _Optional[_Iterable[str]] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class DescribeGroupRequest(_message.Message):
     __slots__ = ("group", "partial")

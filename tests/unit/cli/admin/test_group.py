@@ -207,7 +207,8 @@ def test_bad_arguments_fail_before_connecting(
 def test_offset_lifetime_is_shown_and_changed(
     distlog: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert said(distlog, capsys, "lifetime").endswith("keep their offsets for 45d\n")
+    assert said(distlog, capsys, "lifetime").endswith("keep their offsets forever\n")
+    assert said(distlog, capsys, "lifetime", "7d").endswith("keep their offsets for 7d\n")
     assert said(distlog, capsys, "lifetime", "forever").endswith("keep their offsets forever\n")
     assert json.loads(said(distlog, capsys, "lifetime", "--json")) == {"lifetime_ms": None}
     said(distlog, capsys, "lifetime", "45d")

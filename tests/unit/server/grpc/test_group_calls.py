@@ -125,12 +125,12 @@ async def test_start_at_end_commits_all_partitions_once(server: Serving) -> None
     )
     assert list((await server.groups.FetchOffsets(request)).offsets) == [offset(1, 3)]
     await server.node.append(b"four", topic="jobs:2")
-    # Later members find the committed offsets, and none for a new partition.
+    # Later members find the committed offsets, and 0 for a new partition.
     add = log_pb2.AddPartitionsRequest(topic="jobs", partition_count=5)
     await server.cluster.AddPartitions(add)
     del request.partitions[:]
     request.partitions.extend(partitions(2, 4))
-    assert list((await server.groups.FetchOffsets(request)).offsets) == [offset(2, 3)]
+    assert list((await server.groups.FetchOffsets(request)).offsets) == [offset(2, 3), offset(4, 0)]
 
 
 @run_by(serve)

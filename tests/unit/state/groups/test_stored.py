@@ -113,19 +113,22 @@ def test_commit_for_deleted_topic_keeps_group_alive() -> None:
 def test_total_member_metadata_is_limited() -> None:
     table = GroupTable(StoredLimits(rows_size_max=100))
     first = StoredGroup("workers", 1, "consumer", "range", "", (member("a"),))
-    assert table.check_store(first) is None
+    assert table.check_store(first, 10) is None
     table.store(first, 0)
     larger = StoredGroup("workers", 2, "consumer", "range", "", (member("a"), member("b")))
-    for refused in (table.check_store(larger), table.check_store(replace(first, name="others"))):
+    for refused in (
+        table.check_store(larger, 10),
+        table.check_store(replace(first, name="others"), 10),
+    ):
         assert isinstance(refused, Overloaded)
-        assert "delete unused groups" in str(refused)
+        assert "distlog group lifetime" in str(refused)
     # A change that needs no more room is still allowed.
-    assert table.check_store(replace(first, generation=2)) is None
-    assert table.check_store(StoredGroup("workers", 2)) is None
+    assert table.check_store(replace(first, generation=2), 10) is None
+    assert table.check_store(StoredGroup("workers", 2), 10) is None
     table.commit("workers", [CommittedOffset(1, 0, 5, metadata="here")], 0)
     for metadata, is_refused in (("here", False), ("there", True)):
         refusal = table.check_commit(
-            "workers", "a", 1, [CommittedOffset(1, 0, 6, metadata=metadata)]
+            "workers", "a", 1, [CommittedOffset(1, 0, 6, metadata=metadata)], 10
         )
         assert isinstance(refusal, InvalidRequest) is is_refused
 
@@ -138,10 +141,10 @@ def test_rebalance_cannot_create_a_group_with_an_invalid_name() -> None:
 def test_rebalance_cannot_create_a_group_beyond_the_limit() -> None:
     table = GroupTable(StoredLimits(group_count_max=1))
     table.store(StoredGroup("workers", 1), 0)
-    refused = table.check_store(StoredGroup("others", 1))
+    refused = table.check_store(StoredGroup("others", 1), 10)
     assert isinstance(refused, InvalidRequest)
     assert "at most 1 consumer groups" in str(refused)
-    assert table.check_store(StoredGroup("workers", 2)) is None
+    assert table.check_store(StoredGroup("workers", 2), 10) is None
 
 
 def test_every_limit_error_names_its_limit() -> None:
@@ -154,10 +157,10 @@ def test_every_limit_error_names_its_limit() -> None:
         ("work\ners", CommittedOffset(1, 0, 5), "without control characters"),
         ("w" * 256, CommittedOffset(1, 0, 5), "1 to 255 bytes"),
     ):
-        refused = table.check_commit(name, "", -1, [offset])
+        refused = table.check_commit(name, "", -1, [offset], 10)
         assert isinstance(refused, InvalidRequest)
         assert words in str(refused)
-    assert table.check_commit("workers", "", -1, [CommittedOffset(1, 1, 6)]) is None
+    assert table.check_commit("workers", "", -1, [CommittedOffset(1, 1, 6)], 10) is None
 
 
 @settings(max_examples=examples(60))
