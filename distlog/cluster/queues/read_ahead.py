@@ -69,9 +69,8 @@ async def _pick_until(
         pick = records.find_pick(reader, offset)
         assert pick is not None, "`pick` keeps the wanted record"
         size += pick.size
-        if dispatcher.is_taken(offset) or not len(
-            dispatcher.position.rows.array(offset, offset + 1)
-        ):
+        if picked_count and (dispatcher.is_taken(offset) or not dispatcher.position.row_at(offset)):
+            # A member has got the job during the read.
             records.drop_pick(reader, offset)
         # After a single pick, the batch may have used up its share of the cache.  Each further job
         # would then cost a read of its own.
