@@ -85,11 +85,6 @@ INTENDED = (
         },
     ),
     Difference(
-        "DeleteRecords trims a topic whose policy is only `compact`",
-        "programs may rely on it since 0.3.0",
-        {"DeleteRecords": r"compacted .*: 44 -> 0$"},
-    ),
-    Difference(
         "A SCRAM salt of more than 256 bytes gets `UNACCEPTABLE_CREDENTIAL`",
         "every node keeps all users in memory; clients send about 32 bytes",
         {"AlterUserScramCredentials": r"salt257.*: 0 -> 93$"},

@@ -1,4 +1,4 @@
-"""DeleteRecords: trims partitions."""
+"""DeleteRecords: trims partitions, if their topic's cleanup policy has `delete`."""
 
 from __future__ import annotations
 
@@ -77,6 +77,8 @@ async def _trim(
         return UNKNOWN, Code.UNKNOWN_TOPIC_OR_PARTITION
     try:
         extent = context.log.reads.extent(TopicPartition(topic, wanted.partition_index))
+        if not context.log.reads.settings(topic).retention_deletes:
+            return UNKNOWN, Code.POLICY_VIOLATION
         offset = extent.high_watermark if wanted.offset == END else wanted.offset
         if offset < 0:
             return UNKNOWN, Code.OFFSET_OUT_OF_RANGE

@@ -11,6 +11,7 @@ from distlog.cluster.reads.status import KEEP_ALL, SegmentLimits
 from distlog.records.block import Block
 from distlog.server.kafka.table import APIS
 from distlog.server.kafka.wire.error_codes import Code
+from distlog.state.settings import SettingsChange
 from distlog.state.tables import TERM_JUMP
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import Key, fetch_values, produce_values
@@ -256,6 +257,24 @@ async def test_delete_records(server: Serving, *, version: int) -> None:
         answer = await client.call(Key.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
         (found,) = answer.topics[0].partitions
         assert (found.error_code, found.low_watermark) == expected
+
+
+@pytest.mark.parametrize(
+    ("policy", "code", "start_offset"),
+    [("compact", Code.POLICY_VIOLATION, 0), ("compact,delete", Code.NONE, 1)],
+)
+@run_by(serve)
+async def test_delete_records_obeys_the_cleanup_policy(
+    server: Serving, *, policy: str, code: Code, start_offset: int
+) -> None:
+    client = await server.connect()
+    await client.produce("default", BATCH)
+    change = SettingsChange(configs=(("cleanup.policy", policy),))
+    await server.node.log.admin.change_settings("default", change)
+    topics = [{"name": "default", "partitions": [{"partition_index": 0, "offset": 1}]}]
+    answer = await client.call(Key.DELETE_RECORDS, 2, {"topics": topics, **TIMEOUT})
+    assert answer.topics[0].partitions[0].error_code == code
+    assert server.node.log.reads.extent(partition_named("default")).start_offset == start_offset
 
 
 @run_by(serve)
