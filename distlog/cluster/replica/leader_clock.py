@@ -7,9 +7,14 @@ clock when the clock jumps against the monotonic clock, or differs from the othe
     trusted --- off by more than an hour ---> distrusted: stamp by the old time, trim nothing by age
             <-- the clock comes back, a majority reports the new time, or ten minutes pass --
 
+A smaller or a lasting error deletes no record either.  The *agreed time* is the latest time that
+the clocks of a majority of the voters have reached.  Ages count only up to it, so a fast clock
+deletes nothing early.  Timestamps keep up with it, so a slow clock makes no record look old.
+A single node has no witness, and all machines may boot with one wrong time.  So for ten minutes
+after a start, ages leave out the time since the node's last entry.
+
 Followers watch their clocks too, because they may lead next.  Every node reports its clock first on
-each connection, so a new leader knows the clocks of the nodes that elected it.  Nodes of 0.1 and
-0.2 report no clock.
+each connection, so a new leader knows the clocks of the nodes that elected it.
 
 A clock is stored as its *origin*: the time that the clock showed, in milliseconds, when this node's
 monotonic clock was zero.  The origin of a clock that runs evenly is constant.
@@ -25,13 +30,16 @@ from dataclasses import dataclass
 from distlog.base.runtime import Clock
 from distlog.cluster.raft.messages import ClockReport, Message
 from distlog.cluster.raft.voter import Raft
+from distlog.state.entry import entry_time_ms
 from distlog.state.machine import StateMachine
 
 logger = logging.getLogger("distlog.consensus.leader_clock")
 
 # Two clocks agree if they differ by at most this much.
 SKEW_MAX_MS = 3_600_000
-# A node accepts a distrusted clock after this time.
+# Timestamps are at most this far behind the agreed time.  Synchronised clocks differ by less.
+LAG_MAX_MS = 5000
+# After this time a node accepts a distrusted clock, and counts the time before its start.
 DISTRUST_S = 600.0
 # A node reports its clock at this interval, and at once when the clock moves by more than STEP_MS.
 REPORT_INTERVAL_S = 60.0
@@ -76,11 +84,20 @@ class LeaderClock:
         # report.
         self._peers: dict[str, int | None] = {}
         self._report_at = 0.0
+        # The origin of the agreed time, at the last review; None without a majority's reports.
+        self._agreed: int | None = None
+        # The origin of a clock that stood still from the last entry until the start; None without
+        # such an entry.  It limits ages until the monotonic time `_resumed_until`.
+        self._resumed: int | None = None
+        self._resumed_until = 0.0
 
     def attach(
         self, raft: Raft, state_machine: StateMachine, transmit: Callable[[str, Message], None]
     ) -> None:
         """Serve a new replica, which has no connections yet."""
+        if self._replica is None and (last_ms := _last_entry_ms(raft, state_machine)):
+            self._resumed = self._origin(last_ms)
+            self._resumed_until = self.monotonic() + DISTRUST_S
         self._replica = _AttachedReplica(raft, state_machine, transmit)
         self._peers.clear()
 
@@ -93,28 +110,36 @@ class LeaderClock:
         is_new_term = self._replica is not None and self._replica.raft.term != self._term
         if is_new_term or abs(own - self._own) > STEP_MS:
             self._review(own)
-        return wall_ms + self._trusted - self._own
+        origin = self._trusted
+        if self._agreed is not None and not self.is_distrusted:
+            origin = max(origin, self._agreed - LAG_MAX_MS)
+        return wall_ms + origin - self._own
 
     def latest_ms(self) -> int:
         """Return the later of `wall_ms` and the machine's clock.
 
         Either may be right, so producers' timestamps may follow either.
         """
-        return self.wall_ms() + max(0, self._own - self._trusted)
+        return max(self.wall_ms(), self._clock.wall_ms())
 
     @property
     def is_distrusted(self) -> bool:
-        """Tell whether this node stamps by another time than its wall clock."""
+        """Tell whether this node stamps by its old time, or the others', and deletes nothing."""
         return self._distrusted_from_ms is not None
 
     def cutoff_ms(self, age_ms: int) -> int | None:
         """Return the timestamp below which records are older than `age_ms`.
 
-        Return None while the clock is distrusted.
+        Return None while the clock is distrusted, or no majority has reported its clocks.
         """
-        plain_cutoff_ms = self.wall_ms() - age_ms
-        if self.is_distrusted:
+        wall_ms = self._clock.wall_ms()
+        self._review(self._origin(wall_ms))
+        if self.is_distrusted or self._agreed is None:
             return None
+        origin = min(self._own, self._agreed)
+        if self._resumed is not None and self.monotonic() < self._resumed_until:
+            origin = min(origin, self._resumed)
+        plain_cutoff_ms = wall_ms + origin - self._own - age_ms
         # Records that were stamped by the old time look older than they are.
         # Their age counts from the end of the distrust.
         cutoff_ms = plain_cutoff_ms
@@ -166,7 +191,11 @@ class LeaderClock:
             self._off_since = None
         self._own = own
         self._term = term
-        expected = self._expected()
+        clocks = self._voter_clocks()
+        voter_count = 1 + len(self._replica.raft.voters) if self._replica is not None else 1
+        majority_count = voter_count // 2 + 1
+        self._agreed = clocks[-majority_count] if len(clocks) >= majority_count else None
+        expected = self._expected(clocks, majority_count)
         self.skew_ms = own - expected
         if abs(self.skew_ms) <= SKEW_MAX_MS:
             self._off_since = None
@@ -177,20 +206,23 @@ class LeaderClock:
         else:
             self._trust(int(now * 1000))
 
-    def _expected(self) -> int:
+    def _voter_clocks(self) -> list[int]:
+        """Return the origins of this node's clock and the connected voters', earliest first."""
+        clocks = [self._own]
+        for node_id, origin in self._peers.items():
+            if origin is not None and self._replica and self._replica.raft.replicas.counts(node_id):
+                clocks.append(origin)
+        return sorted(clocks)
+
+    def _expected(self, clocks: list[int], majority_count: int) -> int:
         """Return the origin that the wall clock should have, by this node's best evidence."""
         if self._replica is None:
             return self._trusted
-        raft = self._replica.raft
         own = self._own
-        clocks = [own]
-        for node_id, origin in self._peers.items():
-            if origin is not None and raft.replicas.counts(node_id):
-                clocks.append(origin)
-        median = sorted(clocks)[(len(clocks) - 1) // 2]
+        median = clocks[(len(clocks) - 1) // 2]
         agreeing_count = len([each for each in clocks if abs(each - median) <= SKEW_MAX_MS])
         # A sole voter is a majority, but cannot confirm its own clock.
-        if agreeing_count > 1 and 2 * agreeing_count > len(raft.voters) + 1:
+        if agreeing_count > 1 and agreeing_count >= majority_count:
             return median
         has_jumped = abs(own - self._trusted) > SKEW_MAX_MS
         candidates = [own, self._trusted] if has_jumped else clocks
@@ -228,3 +260,12 @@ class LeaderClock:
 
     def _origin(self, wall_ms: int) -> int:
         return wall_ms - int(self.monotonic() * 1000)
+
+
+def _last_entry_ms(raft: Raft, state_machine: StateMachine) -> int:
+    """Return the time of the last entry that has one, or 0.  It may not be applied yet."""
+    journal = raft.journal
+    for raft_index in range(journal.last_index, state_machine.last_applied_index, -1):
+        if time_ms := entry_time_ms(journal.entry(raft_index).payload):
+            return time_ms
+    return state_machine.now_ms
