@@ -68,10 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--keep-old-records",
         action="store_true",
-        help=(
-            "remove every topic's age limit, so that retention does not delete the records of an "
-            "old backup"
-        ),
+        help="remove every topic's age limit; otherwise restored records stay for one more period",
     )
     parser.add_argument(
         "--topic",
@@ -201,9 +198,8 @@ def _notes(restored: Restored, target: Target) -> Iterator[str]:
         )
     if restored.expiring_topics:
         yield (
-            "once the node runs, retention deletes old records "
-            f"({_some(restored.expiring_topics)}): to keep them, restore with --keep-old-records "
-            "instead"
+            "the restored records stay for one more retention period from now "
+            f"({_some(restored.expiring_topics)}), so these topics can take twice their space"
         )
 
 

@@ -36,7 +36,7 @@ from distlog.cluster.maintenance.cleaner import (
     clean,
 )
 from distlog.cluster.maintenance.job import Job, paced
-from distlog.cluster.maintenance.retention import SLACK_PART
+from distlog.cluster.maintenance.retention import SLACK_PART, topic_cutoff_ms
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import CorruptBatch, DistlogError, Overloaded
 from distlog.records.block import PREFIX_SIZE
@@ -329,7 +329,9 @@ class Compactor:
         """Return the offset below which tombstones have expired, or 0 if none has expired."""
         settings = partition.topic.settings.compaction
         tombstones = partition.tombstones
-        cutoff_ms = self._clock.cutoff_ms(settings.delete_retention_ms) if settings else None
+        if settings is None:
+            return 0
+        cutoff_ms = topic_cutoff_ms(partition.topic, self._clock, settings.delete_retention_ms)
         horizon = 0 if cutoff_ms is None else tombstones.horizon(cutoff_ms)
         return horizon if horizon > max(tombstones.first_offset, partition.start_offset) else 0
 

@@ -1,15 +1,15 @@
 """Retention: the leader checks the size and age limits of each partition, and proposes trims.
 
-The leader decides by its own clock and files, and proposes an ordinary TrimTopic.  So every node
+The leader decides by its clock and its files, and proposes an ordinary TrimTopic.  So every node
 trims the same records, and a later leader with a different clock cannot undo a trim.  Retention by
 size trims only whole segments.  Retention by age also trims within a segment, but only once the
 oldest record exceeds the age limit by a tenth.  Otherwise every check would trim one interval's
 records.  Each node deletes the trimmed files after a checkpoint, once no reader holds them.
-Retention by age pauses while the leader distrusts its clock (leader_clock.py).
+An age counts only as far as the clocks of a majority confirm it (leader_clock.py).
 
-The records that a promoted mirror has copied from another distlog stay for one more period of each
-limit (state/kinds/mirroring.py).  Their age counts from the promotion.  The size limit waits until
-the later records alone exceed it, because the copy may be larger than the source.
+Restored records, and those that a promoted mirror has copied, stay for one more period of each
+limit.  Their age counts from the config `MIRROR_PROMOTED`.  The size limit waits until the later
+records alone exceed it, because a copy may be larger than its source.
 
     tick -> a round is due: list the partitions with limits -> plan a few of these partitions
          -> [worker] find their start offsets -> TrimTopic
@@ -128,7 +128,12 @@ def remote_trims(partitions: Sequence[Partition], clock: LeaderClock) -> list[An
 def _cutoff_ms(topic: Topic, clock: LeaderClock) -> int | None:
     """Return the time before which records have expired; None if no record expires now."""
     age_ms = topic.retention.age_ms
-    before_ms = clock.cutoff_ms(age_ms) if age_ms else None
+    return topic_cutoff_ms(topic, clock, age_ms) if age_ms else None
+
+
+def topic_cutoff_ms(topic: Topic, clock: LeaderClock, age_ms: int) -> int | None:
+    """Return the time before which a topic's records are older than `age_ms`; None if none is."""
+    before_ms = clock.cutoff_ms(age_ms)
     promoted_ms = topic.settings.configs.promoted_ms
     if before_ms is None or (promoted_ms and before_ms <= promoted_ms):
         return None

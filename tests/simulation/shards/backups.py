@@ -73,7 +73,8 @@ def restore_group(new, repository, number, name, **options):
     """Create a stopped group of one node from the newest backup.  `options` are for `Target`."""
     stores = {name: options["history"]} if "history" in options else {}
     group = new.create(number, names=(name,), stores=stores)
-    target = Target(group.machines[name].disk, "data", name, **options)
+    machine = group.machines[name]
+    target = Target(machine.disk, "data", name, clock=machine.clock, **options)
     contents = repository.contents(repository.choose(None), number)
     restore(repository, contents, target, Random(new.random.getrandbits(64)), ignore)
     return group

@@ -14,6 +14,7 @@ from distlog.client.shard_admin import replace_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.member_name import MemberName
 from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
+from distlog.cluster.replica import leader_clock
 from distlog.cluster.shards import publisher
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
 from tests.simulation.backups.instants import ignore
@@ -228,6 +229,32 @@ async def test_chosen_topic_needs_only_its_shards(shards):
         assert (emptied.start_offset, emptied.high_watermark) == (1, 1)
         with pytest.raises(ShardUnavailable):
             await client.describe_topic("elsewhere")
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_restored_records_stay_for_one_more_period(shard_count, monkeypatch):
+    monkeypatch.setattr(leader_clock, "DISTRUST_S", 1.0)
+    topics = [f"t{shard}" for shard in range(shard_count)]
+
+    async def story(shards):
+        async with any_client(shards) as client:
+            for shard, topic in enumerate(topics):
+                await client.create_topic(topic, shards=[shard], retention_age_ms=20_000)
+                await client.produce(b"old", topic=topic)
+        repository = await back_up(shards)
+        version = shards[0].leader().replica.state_machine.shards.version
+        await asyncio.sleep(30)
+        new = await restored(shards, repository)
+        # Otherwise shard 0 would seem newer than shards that have run on.
+        assert new[0].leader().replica.state_machine.shards.version == version
+        async with any_client(new) as client:
+            for waited_s, kept in ((12, [b"old"]), (20, [])):
+                await asyncio.sleep(waited_s)
+                for topic in topics:
+                    assert await values_in(client, topic) == kept
+                    assert (await client.describe_topic(topic)).retention_age_ms == 20_000
+
+    sharded(story, shard_count, node_count=1)
 
 
 @pytest.mark.parametrize("has_store", [False, True])

@@ -20,6 +20,7 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import Role
 from distlog.state.commands import ProducerStamp
+from distlog.state.configs import MIRROR_PROMOTED
 from distlog.state.settings import SettingsChange, TopicSettings
 from distlog.state.tombstones import Tombstones
 from distlog.state.topics import Partition
@@ -148,6 +149,18 @@ async def test_tombstone_counts_from_the_pass_that_kept_it(cluster: SimulatedClu
     assert log.compactor.pass_counts["finished"] == 2
     await put(log, "d")
     assert await offsets_after(log, 8) == [2, 5]
+
+
+@run_by(simulated)
+async def test_tombstone_counts_from_a_restore_or_failover(cluster: SimulatedCluster) -> None:
+    log = await created(cluster, compacted(delete_retention_ms=10_000, max_compaction_lag_ms=1))
+    await put(log, "a", None)
+    await put(log, "b")
+    await asyncio.sleep(8)
+    change = SettingsChange(configs=((MIRROR_PROMOTED, str(log.clock.wall_ms())),))
+    await log.admin.change_settings("users", change)
+    assert await offsets_after(log, 9) == [0, 1]
+    assert await offsets_after(log, 8) == [1]
 
 
 def test_full_map_leads_to_further_passes(monkeypatch: pytest.MonkeyPatch) -> None:

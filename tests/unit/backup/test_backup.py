@@ -772,7 +772,7 @@ def test_without_a_store_the_history_goes_to_the_disk(
     assert main(["restore", store_url, "--data-dir", str(path), "--backup", older]) == 0
     said = capsys.readouterr().out
     assert "tiered topics are on the disk (history)" in said
-    assert "retention deletes old records (gone, events, history)" in said
+    assert "one more retention period from now (gone, events, history)" in said
     assert [values_in(path, topic) for topic in ("gone", "events", "history")] == [VALUES] * 3
 
 
