@@ -99,6 +99,8 @@ ROUND_SIZE = 32 << 20
 CHECK_KEPT_S = 600.0
 # An inventory that has found a problem is repeated after this time, so that a repair shows soon.
 RECOUNT_S = 60.0
+# A heartbeat that has failed for this many intervals is reported, well before it expires.
+UNWRITTEN_COUNT_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,8 +190,11 @@ class Archiver:
         self._inventories = Job(clock, sweep_interval_s)
         self._beat_interval_s = interval_for(sweep_interval_s)
         self._beats = Job(clock, self._beat_interval_s, 0.0)
-        # None until this node uses the store as the leader.
+        # None unless this node leads, and has a store.
         self._heartbeats: Heartbeats | None = None
+        # The start of the first beat since the last successful one, and why the last beat failed.
+        self._beating_since: float | None = None
+        self._beat_failure = ""
         # The time at which an inventory is due ahead of its interval.
         # A new leader takes an inventory at once.
         self._inventory_due_at = 0.0
@@ -222,7 +227,7 @@ class Archiver:
     def problem(self) -> str:
         """Why segments are not archived, or objects are not deleted; "" if all is well."""
         problem = self._round_problem or self._sweep_problem or self._inventory_problem
-        problem = problem or self._held_problem
+        problem = problem or self._beat_problem() or self._held_problem
         if not problem and self.stalled_s >= STALL_S:
             return (
                 f"a partition has waited for {self.stalled_s:.0f} s: the store hangs, or is too "
@@ -232,8 +237,22 @@ class Archiver:
 
     @property
     def copies(self) -> list[str]:
-        """The leaders of other running clusters that have this cluster's id and store."""
+        """The leaders of other clusters that have used this cluster's id and store."""
         return [] if self._heartbeats is None else self._heartbeats.copies
+
+    @property
+    def heartbeat_overdue_s(self) -> float:
+        """For how long this leader has failed to write its heartbeat, or to read the others."""
+        since = self._beating_since
+        return 0.0 if since is None else self._clock.monotonic() - since
+
+    def _beat_problem(self) -> str:
+        if self.heartbeat_overdue_s < UNWRITTEN_COUNT_MAX * self._beat_interval_s:
+            return ""
+        return (
+            "the leader's heartbeat keeps failing, so a booted copy of this cluster could delete "
+            f"its history: {self._beat_failure or 'the store hangs'}"
+        )
 
     @property
     def backlog_size(self) -> int:
@@ -268,9 +287,11 @@ class Archiver:
             return self._run_sweep(replica, previous)
 
         def begin_beat() -> Round | None:
-            has_others = self._heartbeats is not None and self._heartbeats.has_others
-            is_needed = has_others or needs_store(replica.state_machine)
-            return self._run_beat(replica) if is_needed else None
+            heartbeats = self._heartbeats_of(replica)
+            if heartbeats.has_others or needs_store(replica.state_machine):
+                return self._run_beat(replica, heartbeats)
+            self._beating_since = None
+            return None if heartbeats.has_looked else self._run_look(heartbeats)
 
         def begin_inventory() -> Round:
             self._inventory_due_at = math.inf
@@ -279,7 +300,8 @@ class Archiver:
         if self._mark is not None:
             self._mark.tick(replica, is_leader=may_delete)
         if is_leader and store is not None:
-            self._beats.tick(begin_beat)
+            # A new leader looks at once: its own entries and terms can hide a foreign heartbeat.
+            self._beats.tick(begin_beat, is_urgent=self._heartbeats is None)
         if may_delete and store is not None:
             is_due = self._clock.monotonic() >= self._inventory_due_at
             self._inventories.tick(begin_inventory, is_urgent=is_due)
@@ -295,6 +317,8 @@ class Archiver:
         self._inventories.stop()
         self._beats.stop()
         self._heartbeats = None
+        self._beating_since = None
+        self._beat_failure = ""
         if self._mark is not None:
             self._mark.stop()
         self._inventory_due_at = 0.0
@@ -310,7 +334,7 @@ class Archiver:
     def _request_inventory(self) -> None:
         self._inventory_due_at = 0.0
 
-    def _failed(self, error: DistlogError) -> str:
+    def _failed(self, error: DistlogError | str) -> str:
         self.failure_count += 1
         if self._throttle.allows(self._clock.monotonic()):
             logger.warning(
@@ -547,12 +571,25 @@ class Archiver:
             )
         return self._heartbeats
 
-    async def _run_beat(self, replica: Replica) -> None:
-        # Uploads, sweeps and inventories report a store that fails.
+    async def _run_look(self, heartbeats: Heartbeats) -> None:
+        # Sweeps report a store that cannot be listed.
         with suppress(DistlogError):
+            await heartbeats.look()
+
+    async def _run_beat(self, replica: Replica, heartbeats: Heartbeats) -> None:
+        if self._beating_since is None:
+            self._beating_since = self._clock.monotonic()
+        try:
             if needs_store(replica.state_machine):
                 await self._require_mark(replica)
-            await self._heartbeats_of(replica).beat()
+            await heartbeats.beat(needs_write=True)
+        except DistlogError as error:
+            self._beat_failure = str(error)
+            if problem := self._beat_problem():
+                self._failed(problem)
+        else:
+            self._beating_since = None
+            self._beat_failure = ""
 
     async def _run_sweep(self, replica: Replica, previous: Horizon) -> None:
         heartbeats = self._heartbeats_of(replica)
@@ -576,7 +613,7 @@ class Archiver:
         garbage = await self.workers.submit(garbage_of, store, cluster_id, horizon)
         if garbage:
             # After the listing: whoever has uploaded one of its objects wrote a heartbeat before.
-            await heartbeats.beat()
+            await heartbeats.beat(needs_write=False)
         deletions = Deletions(store.delete)
         for key in garbage:
             if heartbeats.has_others:

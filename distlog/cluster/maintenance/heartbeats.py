@@ -4,18 +4,25 @@ The two have the same id, so each takes the other's new objects for garbage.  Th
 the store.  So each leader keeps a *heartbeat* there: a small object that it replaces at intervals.
 
     another heartbeat appears -> delete nothing
-        it stops changing     -> its leader is gone: remove it, and delete garbage again
-        it names our own      -> its leader is a copy's: report it
+        it is foreign         -> write the object `forked`, which stops all deletions until an
+                                 operator removes it, and report that
+        it stops changing     -> it was a former leader's: remove it, and delete garbage again
 
-A former leader of this cluster cannot name our heartbeat.  A leader names only heartbeats that it
-saw before a majority confirmed its term, and ours did not exist until that term was over.  So no
-delay, pause or wrong clock causes a report (docs/decisions/0141-leaders-leave-heartbeats.md).
+A heartbeat is *foreign* if no former leader of this history can have written it:
+
+- It has our term or a later one, although a majority has since confirmed that we lead.
+- It has a commit index from our term on.  We were elected with all entries committed before.
+- It names our heartbeat.  A leader names only heartbeats that it saw before a majority confirmed
+  its term, and ours did not exist until that term was over.
+
+So no delay, pause or wrong clock causes a report (docs/decisions/0141-leaders-leave-heartbeats.md).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -31,11 +38,19 @@ from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.store_workers import StoreWorkers
 from distlog.cluster.replica.replica import Replica
 from distlog.errors import ObjectStoreFailed
+from distlog.storage.journal.durability import Durability
 
 logger = logging.getLogger("distlog.consensus.archive")
 
 # The folder of the heartbeats, below the cluster's id.
 FOLDER = "heartbeats"
+# The name of the object that records a foreign heartbeat.  Only an operator removes it.
+FORKED = "forked"
+# A heartbeat moves to a new key after this many writes.  A store with versions keeps each write,
+# and some slow down or refuse when one key has many.
+WRITES_PER_KEY = 20
+# With durability OS, a committed entry is synced after this time, unless the disks hang.
+SYNCED_AFTER_S = 10.0
 # Every heartbeat has this size, so that a reader need not ask for it.
 HEARTBEAT_SIZE = 2048
 # A leader counts as gone after it has missed this many heartbeats.
@@ -62,6 +77,9 @@ class Heartbeat(msgspec.Struct, frozen=True):
     interval_s: Annotated[float, msgspec.Meta(gt=0, le=INTERVAL_MAX_S)] = INTERVAL_MAX_S
     # The names of the other heartbeats that the leader has seen.
     seen: tuple[str, ...] = ()
+    # The leader's term, and an index that it knows to be committed and synced.
+    term: int = 0
+    commit_index: int = 0
 
 
 @dataclass(slots=True)
@@ -92,39 +110,60 @@ class Heartbeats:
         self._interval_s = interval_s
         self._own_address = own_address
         self.term = replica.raft.term
+        # The index of the term's first entry.  The journal may drop that entry later.
+        journal = replica.journal
+        indexes = range(journal.first_index, journal.last_index + 1)
+        earlier_count = bisect_left(indexes, self.term, key=lambda at: journal.term_at(at) or 0)
+        self._first_index = journal.first_index + earlier_count
+        # With durability OS: a recent commit index, its time, and an earlier one that is synced.
+        self._recent_index = replica.raft.commit_index
+        self._recent_at = clock.monotonic()
+        self._synced_index = 0
         self._prefix = f"{replica.configuration.cluster_id}/{FOLDER}/"
         # A copy has the same node ids and terms, so only a random name tells the two apart.
+        # The name of each of this heartbeat's objects begins with it.
         self._name = f"{clock.wall_ms():015d}-{replica.random.getrandbits(64):016x}"
         self._number = 0
-        self._has_written = False
+        # The objects' names at the last two successful writes, or "".  Earlier objects can go: a
+        # listing that overlaps a write still finds one of these two.
+        self._written_name = ""
+        self._kept_name = ""
         # The watched heartbeats that have not expired, by name.
         self._others: dict[str, _Other] = {}
         # The names of expired heartbeats that the store has not deleted, and their last contents.
         self._expired: dict[str, Heartbeat] = {}
         # Whether the last listing had a heartbeat of another leader that has not expired.
         self.has_others = False
+        self.has_looked = False
+        # The node id and address of the leader of each foreign heartbeat.
+        self.copies: list[str] = []
         self._looked_at = clock.monotonic()
         self._looked = asyncio.Event()
         # Held during a beat, so that an older listing never replaces a newer one.
         self._lock = asyncio.Lock()
         self._throttle = Throttle(WARN_INTERVAL_S)
 
-    @property
-    def copies(self) -> list[str]:
-        """The node id and address of the leader of each running copy of this cluster."""
-        heartbeats = (other.heartbeat for other in self._others.values())
-        return sorted({printable(each.leader) for each in heartbeats if self._name in each.seen})
-
     async def require_written(self) -> None:
         """Write the heartbeat unless it exists.  Call it before an upload, to protect the object.
 
-        Raises ObjectStoreFailed.
+        Raises ObjectStoreFailed, NoLeader.
         """
-        if not self._has_written:
+        if not self._written_name:
             await self._write()
 
-    async def beat(self) -> None:
+    async def look(self) -> None:
+        """Bring `has_others` and `copies` up to date, and write no heartbeat.
+
+        Raises ObjectStoreFailed, NoLeader, Overloaded.
+        """
+        async with self._lock:
+            await self._look(counts_silence=False)
+
+    async def beat(self, *, needs_write: bool) -> None:
         """Write the heartbeat, and bring `has_others` and `copies` up to date.
+
+        Args:
+            needs_write: Whether a failed write raises even if the store has no other heartbeat.
 
         Raises ObjectStoreFailed, NoLeader, Overloaded.
         """
@@ -135,16 +174,10 @@ class Heartbeats:
                 # A full store refuses the write, and only deletions make room.  But it refuses the
                 # writes of other leaders too, so their silence proves nothing.
                 await self._look(counts_silence=False)
-                if self.has_others:
+                if needs_write or self.has_others:
                     raise
             else:
                 await self._look(counts_silence=True)
-        if self.copies and self._throttle.allows(self._clock.monotonic()):
-            logger.error(
-                "another cluster with the same id uses the object store, so neither deletes "
-                "objects: stop the one that was started from a copy of the disks leaders=%s",
-                names_text(self.copies),
-            )
 
     async def wait_for_expiry(self) -> bool:
         """Wait until the heartbeats of former leaders have expired, and tell whether all have."""
@@ -156,18 +189,44 @@ class Heartbeats:
         return not self.has_others
 
     async def _write(self) -> None:
+        # A deposed leader learns the commit index of a later term, and would seem foreign.
+        self._require_term()
+        name = f"{self._name}-{self._number // WRITES_PER_KEY:08d}"
         self._number += 1
-        leader = f"{self._replica.raft.replicas.node_id} at {self._own_address()}"
         heartbeat = Heartbeat(
-            leader[:LEADER_LENGTH_MAX], self._number, self._interval_s, tuple(self._others)
+            leader=self._leader()[:LEADER_LENGTH_MAX],
+            number=self._number,
+            interval_s=self._interval_s,
+            seen=tuple(self._others),
+            term=self.term,
+            commit_index=self._durable_index(),
         )
+        await self._put(name, heartbeat)
+        self._kept_name = self._written_name
+        self._written_name = max(name, self._written_name)
+
+    def _leader(self) -> str:
+        return f"{self._replica.raft.replicas.node_id} at {self._own_address()}"
+
+    def _durable_index(self) -> int:
+        """Return a commit index that no power cut takes back."""
+        commit_index = self._replica.raft.commit_index
+        if self._replica.journal.durability is Durability.FSYNC:
+            return commit_index
+        now = self._clock.monotonic()
+        if now - self._recent_at >= SYNCED_AFTER_S:
+            self._synced_index = self._recent_index
+            self._recent_index = commit_index
+            self._recent_at = now
+        return self._synced_index
+
+    async def _put(self, name: str, heartbeat: Heartbeat) -> None:
         data = msgspec.json.encode(heartbeat).ljust(HEARTBEAT_SIZE)
-        await self._workers.submit(self._store.put, self._prefix + self._name, [data])
-        self._has_written = True
+        await self._workers.submit(self._store.put, self._prefix + name, [data])
 
     async def _look(self, *, counts_silence: bool) -> None:
-        names = await self._workers.submit(_names_below, self._store, self._prefix)
-        names.discard(self._name)
+        listed = await self._workers.submit(_names_below, self._store, self._prefix)
+        names = {name for name in listed if not name.startswith(self._name)}
         self._expired = {name: last for name, last in self._expired.items() if name in names}
         # Unexpired names come first.  An expired one is read again, as its leader may come back.
         ordered = sorted(names, key=lambda name: (name not in self._expired, name), reverse=True)
@@ -181,20 +240,47 @@ class Heartbeats:
         self._looked_at = now
         self._others = self._unexpired(found, passed_s)
         self.has_others = bool(names - self._expired.keys())
+        self._report_copies(found)
         self._looked.set()
-        for name in self._expired.keys() & found.keys():
+        if self.copies and FORKED not in names:
+            # After an election, the same heartbeat may look like that of a former leader.
+            leaders = f"{self.copies[0]} and {self._leader()}"
+            await self._put(FORKED, Heartbeat(leaders[:LEADER_LENGTH_MAX]))
+        self.has_looked = True
+        replaced = sorted(name for name in listed - names if name < self._kept_name)
+        for name in (*replaced[-WATCHED_COUNT_MAX:], *sorted(self._expired.keys() & found.keys())):
             with suppress(ObjectStoreFailed):
                 await self._workers.submit(self._store.delete, self._prefix + name)
+
+    def _is_foreign(self, heartbeat: Heartbeat) -> bool:
+        """Judge a heartbeat that was read before a majority last confirmed this leader's term."""
+        is_ahead = heartbeat.term >= self.term or heartbeat.commit_index >= self._first_index
+        return is_ahead or any(name.startswith(self._name) for name in heartbeat.seen)
+
+    def _report_copies(self, found: dict[str, Heartbeat]) -> None:
+        leaders = {each.leader for each in found.values() if self._is_foreign(each)}
+        if not leaders and FORKED in found:
+            leaders = {found[FORKED].leader}
+        self.copies = sorted(map(printable, leaders))
+        if self.copies and self._throttle.allows(self._clock.monotonic()):
+            logger.error(
+                "another cluster with the same id has used the object store, so no objects are "
+                "deleted: stop the one that was started from a copy of the disks, and then delete "
+                "the folder of heartbeats folder=%s leaders=%s",
+                self._prefix,
+                names_text(self.copies),
+            )
 
     def _unexpired(self, found: dict[str, Heartbeat], passed_s: float) -> dict[str, _Other]:
         """Return the heartbeats whose leaders may still run, and note the others as expired."""
         others = {}
         for name, heartbeat in found.items():
+            may_expire = name != FORKED and not self._is_foreign(heartbeat)
             if self._expired.pop(name, None) == heartbeat:
                 self._expired[name] = heartbeat
                 continue
             other = self._others.get(name)
-            if other is not None and other.heartbeat == heartbeat:
+            if may_expire and other is not None and other.heartbeat == heartbeat:
                 other.silent_s += passed_s
             else:
                 other = _Other(heartbeat)
@@ -205,12 +291,15 @@ class Heartbeats:
         return others
 
     async def _confirm_term(self) -> None:
-        """Raise NoLeader unless this node still leads in the term of its heartbeat."""
+        """Raise NoLeader unless a majority confirms the term of this heartbeat."""
         try:
             async with asyncio.timeout(CONFIRM_TIMEOUT_S):
                 await self._replica.reads.wait()
         except TimeoutError:
             raise no_leader("no majority has confirmed this leader") from None
+        self._require_term()
+
+    def _require_term(self) -> None:
         raft = self._replica.raft
         if not raft.is_leader or raft.term != self.term:
             raise no_leader("this node's term is over")

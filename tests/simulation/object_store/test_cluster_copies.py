@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
+from collections import Counter
 from functools import partial
 from random import Random
 
@@ -11,7 +13,8 @@ import pytest
 
 from distlog.cluster.maintenance import heartbeats
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.errors import ObjectStoreFailed
+from distlog.errors import NoLeader, ObjectStoreFailed
+from distlog.storage.journal.durability import Durability
 from tests.simulation.object_store.tiered import (
     EVENTS,
     EXPIRY_S,
@@ -35,7 +38,7 @@ def simulated(story, store, names=ONE, seed=1, **options):
     stories.simulated(story, names, seed, stores=dict.fromkeys(names, store), **options)
 
 
-def copy_of(original):
+def copy_of(original, durability=Durability.FSYNC):
     """Return stopped machines with snapshots of the disks, on a network of their own."""
     copy = SimulatedCluster(
         original.loop,
@@ -44,6 +47,7 @@ def copy_of(original):
         replicated_log=SETTINGS,
         heartbeat_interval_s=original.heartbeat_interval_s,
         stores=original.stores,
+        durabilities=[durability],
     )
     for name, machine in copy.machines.items():
         machine.disk = original[name].disk.kill()
@@ -57,6 +61,21 @@ def reports(cluster):
 
 def heartbeats_in(store):
     return [key for key, _ in store.inner.list("") if "/heartbeats/" in key]
+
+
+def leaders_in(store):
+    """Return the heartbeats without the numbers of their keys."""
+    return {key.rpartition("-")[0] for key in heartbeats_in(store)}
+
+
+def delete_heartbeats(store):
+    for key in heartbeats_in(store):
+        store.inner.delete(key)
+
+
+async def write_some(log, count=30):
+    for _ in range(count):
+        await log.writes.propose_append(stories.DEFAULT, stories.block(b"a test"))
 
 
 async def restart_leader(cluster, down_s):
@@ -101,8 +120,7 @@ def run_two_copies(seed):
             log = await restart_leader(copy, random.random())
             if shares_topic:
                 await log.admin.delete_topic(EVENTS.topic)
-            for _ in range(30):
-                await log.writes.propose_append(stories.DEFAULT, stories.block(b"a test"))
+            await write_some(log)
 
         await asyncio.gather(use_original(), use_copy())
         await asyncio.sleep(EXPIRY_S + SETTLE_S * random.random())
@@ -120,7 +138,10 @@ def run_two_copies(seed):
         assert deleted == [], "the original has deleted objects"
         await copy.stop_all()
         await asyncio.sleep(EXPIRY_S + 2 * SETTLE_S)
-        assert (len(deleted), reports(original), len(heartbeats_in(store))) == (2, [], 1)
+        assert (deleted, reports(original) != []) == ([], True)
+        delete_heartbeats(store)
+        await asyncio.sleep(SETTLE_S)
+        assert (len(deleted), reports(original), len(leaders_in(store))) == (2, [], 1)
 
     simulated(story, store, random.choice([ONE, THREE]), seed)
 
@@ -225,7 +246,8 @@ async def watch_for_reports(cluster):
 
 
 @pytest.mark.seeds(20, sample=2)
-def test_former_leaders_raise_no_alarm(seed):
+@pytest.mark.parametrize("durability", Durability)
+def test_former_leaders_raise_no_alarm(seed, durability):
     store = FaultyStore(random=Random(seed))
 
     async def story(cluster):
@@ -237,7 +259,10 @@ def test_former_leaders_raise_no_alarm(seed):
         for _ in range(6):
             await wait_for_leader(cluster)
             leader = cluster.leader()
-            random.choice([leader.pause, leader.kill, partial(stories.cut_off, cluster, leader)])()
+            await write_some(log_of(leader), 5)
+            await asyncio.sleep(random.random())
+            cut_off = partial(stories.cut_off, cluster, leader)
+            random.choice([leader.pause, leader.kill, leader.crash, cut_off])()
             await asyncio.sleep(4 * random.random())
             leader.resume()
             store.release()
@@ -249,10 +274,51 @@ def test_former_leaders_raise_no_alarm(seed):
         store.release()
         await (await wait_for_leader(cluster)).admin.trim_topic(EVENTS, 6)
         await asyncio.sleep(EXPIRY_S + SETTLE_S)
-        assert (len(keys(store)), len(heartbeats_in(store))) == (1, 1)
+        assert (len(keys(store)), len(leaders_in(store))) == (1, 1)
         watcher.cancel()
 
-    simulated(story, store, THREE, seed)
+    simulated(story, store, THREE, seed, durabilities=[durability])
+
+
+@pytest.mark.seeds(10, sample=1)
+@pytest.mark.parametrize("durability", Durability)
+def test_power_cut_right_after_a_heartbeat_raises_no_alarm(seed, durability):
+    store = FaultyStore()
+
+    async def story(cluster):
+        await created(cluster, 10)
+        watcher = asyncio.create_task(watch_for_reports(cluster))
+        for _ in range(3):
+            log = await wait_for_leader(cluster)
+            await asyncio.sleep(2 * heartbeats.SYNCED_AFTER_S * cluster.random.random())
+            put_count = store.counts["put"]
+            while store.counts["put"] == put_count:
+                await write_some(log, 1)
+                await asyncio.sleep(0.02)
+            cluster["n1"].crash()
+            await cluster.restart_all()
+        await asyncio.sleep(EXPIRY_S + SETTLE_S)
+        if durability is Durability.OS:
+            # The power cuts have taken entries back.
+            cluster.failures[:] = [each for each in cluster.failures if "false alarm" in each]
+        assert (len(leaders_in(store)), cluster.failures) == (1, [])
+        watcher.cancel()
+
+    simulated(story, store, ONE, seed, durabilities=[durability])
+
+
+def test_deposed_leader_writes_no_heartbeat():
+    store = FaultyStore()
+
+    async def story(cluster):
+        log = await created(cluster)
+        replica = cluster.leader().replica
+        own = heartbeats.Heartbeats(store, log.archiver.workers, replica, log.clock, 1.0, str)
+        await log.admin.transfer_leadership(stories.followers(cluster)[0].name)
+        with pytest.raises(NoLeader):
+            await own.require_written()
+
+    simulated(story, store, THREE)
 
 
 def test_cluster_deletes_garbage_during_a_rolling_upgrade():
@@ -273,7 +339,7 @@ def test_cluster_deletes_garbage_during_a_rolling_upgrade():
     simulated(story, store, THREE, released=("n1",), version="0.9.0")
 
 
-def test_cluster_that_goes_back_to_its_snapshot_deletes_garbage():
+def test_cluster_that_goes_back_to_its_last_state_deletes_garbage():
     store = FaultyStore()
 
     async def story(original):
@@ -290,7 +356,125 @@ def test_cluster_that_goes_back_to_its_snapshot_deletes_garbage():
         log = await wait_for_leader(copy)
         await log.admin.trim_topic(EVENTS, 6)
         await asyncio.sleep(2 * EXPIRY_S + 2 * SETTLE_S)
-        assert (len(keys(store)), len(heartbeats_in(store)), copy.failures) == (1, 1, [])
+        assert (len(keys(store)), len(leaders_in(store)), copy.failures) == (1, 1, [])
         watcher.cancel()
+
+    simulated(story, store)
+
+
+def run_stopped_original(seed):
+    random = Random(seed)
+    store = FaultyStore()
+    durability = random.choice(list(Durability))
+
+    async def story(original):
+        await wait_for_leader(original)
+        # The snapshot may be older than the first tiered topic.
+        shares_topic = random.random() < 0.5
+        if shares_topic:
+            await created(original, 10)
+        await asyncio.sleep(1)
+        copy = copy_of(original, durability)
+        if not shares_topic:
+            await created(original, 10)
+        if random.random() < 0.5:
+            await restart_leader(original, 0)
+        await put(await wait_for_leader(original), *range(10, 20))
+        await asyncio.sleep(SETTLE_S if durability is Durability.FSYNC else 25)
+        for machine in original.machines.values():
+            machine.crash()
+        archived = keys(store)
+
+        await copy.start()
+        log = await wait_for_leader(copy)
+        await asyncio.sleep(0.5)
+        if shares_topic:
+            await log.admin.delete_topic(EVENTS.topic)
+        # The copy passes the original's term and index, so that it seems to be its successor.
+        await write_some(log, 100)
+        for _ in range(3):
+            await asyncio.sleep(1)
+            for machine in copy.machines.values():
+                machine.crash()
+            await copy.restart_all()
+            await wait_for_leader(copy)
+        await asyncio.sleep(EXPIRY_S + 2 * SETTLE_S)
+        assert keys(store) == archived != [], "the copy has deleted objects"
+        assert reports(copy) != []
+        await copy.stop_all()
+
+        await original.restart_all()
+        log = await wait_for_leader(original)
+        assert list(await times(log)) == list(range(20))
+        await asyncio.sleep(SETTLE_S)
+        assert reports(original) != []
+        delete_heartbeats(store)
+        await log.admin.trim_topic(EVENTS, 6)
+        await asyncio.sleep(SETTLE_S)
+        assert (keys(store), reports(original)) == (archived[2:], [])
+
+    simulated(story, store, random.choice([ONE, THREE]), seed, durabilities=[durability])
+
+
+@pytest.mark.seeds(30, sample=3)
+def test_copy_spares_a_stopped_original(seed):
+    run_stopped_original(seed)
+
+
+def test_copy_deletes_objects_without_the_record_of_the_fork(monkeypatch):
+    monkeypatch.setattr(heartbeats.Heartbeats, "_report_copies", lambda _self, _found: None)
+    with pytest.raises(AssertionError, match="the copy has deleted objects"):
+        run_stopped_original(1)
+
+
+def test_no_key_collects_versions():
+    store = FaultyStore()
+    versions = Counter()
+
+    def count(operation, key):
+        if operation == "put":
+            versions[key] += 1
+
+    async def story(cluster):
+        store.hook = count
+        await created(cluster)
+        for _ in range(5 * heartbeats.WRITES_PER_KEY):
+            await asyncio.sleep(1)
+            assert 1 <= len(heartbeats_in(store)) <= 2
+        assert (max(versions.values()), reports(cluster)) == (heartbeats.WRITES_PER_KEY, [])
+
+    simulated(story, store, heartbeat_interval_s=IDLE_HEARTBEAT_S)
+
+
+def test_heartbeat_that_keeps_failing_is_reported(caplog):
+    store = FaultyStore()
+
+    def refuse_writes(operation, _key):
+        if operation == "put":
+            raise ObjectStoreFailed(store.url, "unavailable", "too many versions")
+
+    async def story(cluster):
+        archiver = (await created(cluster)).archiver
+        await asyncio.sleep(SETTLE_S)
+        store.hook = refuse_writes
+        await asyncio.sleep(2)
+        assert (archiver.problem, archiver.failure_count) == ("", 0)
+        await asyncio.sleep(2 * heartbeats.WRITES_PER_KEY)
+        assert re.search("heartbeat keeps failing.*too many versions", archiver.problem)
+        assert archiver.problem in caplog.text
+        assert len(heartbeats_in(store)) == 1
+        store.hook = None
+        await asyncio.sleep(2)
+        assert archiver.problem == ""
+
+    simulated(story, store)
+
+
+def test_leader_without_tiered_topics_writes_nothing():
+    store = FaultyStore()
+
+    async def story(cluster):
+        await asyncio.sleep(SETTLE_S)
+        assert list(store.inner.list("")) == []
 
     simulated(story, store)
