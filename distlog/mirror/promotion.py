@@ -107,7 +107,9 @@ class Promotion:
         self._list_groups(groups)
         self._list_omissions()
         topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
-        return await _promote_topics(mirror.client, topics, self._clock, self._report)
+        return await _promote_topics(
+            mirror.client, topics, self._clock, self._report, is_failover=False
+        )
 
     async def _skip_schema_ids(self) -> None:
         """Skip ids after a copy from distlog.  No import shows the ids that it has skipped."""
@@ -304,7 +306,7 @@ async def fail_over(
     await _skip_schema_ids(client, clock, report, "--failover")
     for problem in await move_groups_into_range(client, mirrors, clock.wall_ms(), report):
         report.warn(problem)
-    failures = await _promote_topics(client, mirrors, clock, report)
+    failures = await _promote_topics(client, mirrors, clock, report, is_failover=True)
     for name in unknown:
         failures.append(f"topic {name} may still be a mirror: one of its shards is down")
     return failures
@@ -333,7 +335,12 @@ async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport, f
 
 
 async def _promote_topics(
-    client: Client, topics: Sequence[TopicRange], clock: Clock, report: MirrorReport
+    client: Client,
+    topics: Sequence[TopicRange],
+    clock: Clock,
+    report: MirrorReport,
+    *,
+    is_failover: bool,
 ) -> list[str]:
     """Remove the configs of mirror topics, and print their ends.  Return the failures."""
     failures = []
@@ -342,7 +349,9 @@ async def _promote_topics(
 
     async def promote(topic: TopicRange) -> None:
         nonlocal lacks_level
-        limits = _limits_of(topic) if is_distlog(topic.configs[MIRROR_SOURCE]) else {}
+        # A planned move from Kafka has checked that the retention deletes nothing unread.
+        keeps_records = is_failover or is_distlog(topic.configs[MIRROR_SOURCE])
+        limits = _limits_of(topic) if keeps_records else {}
         if limits and not lacks_level and await _promote_with_time(client, topic.name, clock):
             return
         await client.configure_topic(topic.name, configs=PROMOTION | dict.fromkeys(limits, -1))
@@ -378,7 +387,7 @@ async def _promote_topics(
 async def _promote_with_time(client: Client, name: str, clock: Clock) -> bool:
     """Promote a topic only if all nodes will keep its old records.  Tell whether that has worked.
 
-    The setting makes the cluster check its level.  The leader replaces the value by its own time.
+    For a copy from distlog, the leader replaces the setting's value by its own time.
     """
     try:
         await client.configure_topic(name, configs=PROMOTION | {MIRROR_PROMOTED: clock.wall_ms()})

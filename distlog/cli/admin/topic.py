@@ -465,7 +465,7 @@ async def configure_topic(client: Client, namespace: argparse.Namespace) -> Acti
 
 
 def _warn_of_promotion(topic: TopicRange) -> None:
-    """Warn if the topic's limits spare the records that it has copied as a mirror."""
+    """Warn if the topic's limits spare the records that were restored, or copied by a mirror."""
     promoted_ms = int(topic.configs.get(MIRROR_PROMOTED, 0))
     if not promoted_ms or DELETE not in topic.cleanup_policy:
         return
@@ -478,8 +478,8 @@ def _warn_of_promotion(topic: TopicRange) -> None:
         ends.append("their partition's later records alone exceed the retention size")
     if ends:
         print_warning(
-            f"any records from before the topic's promotion at {time_text(promoted_ms)} stay until "
-            f"{', or '.join(ends)}: to free their space now, run "
+            f"any records from before the restore or promotion at {time_text(promoted_ms)} stay "
+            f"until {', or '.join(ends)}: to free their space now, run "
             f"`distlog topic configure {topic.name} --unset {MIRROR_PROMOTED}`"
         )
 
