@@ -375,10 +375,30 @@ tests:
               severity: critical
               job: distlog
             exp_annotations:
-              summary: "distlog shares its id and its object store with another running cluster"
+              summary: "distlog shares its id and its object store with another cluster"
               runbook: docs/operate/alerts.md#distlogclustercopied
       - eval_time: 25m
         alertname: DistlogClusterCopied
+  - name: ArchiveHeartbeatFails
+    interval: 1m
+    input_series:
+      # Two heartbeats fail, and later six.
+      - {series: 'distlog_archive_heartbeat_overdue_seconds{job="distlog", instance="n1"}', values: '0 60 120 0 0+60x6 0x3'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DistlogArchiveHeartbeatFails
+      - eval_time: 9m
+        alertname: DistlogArchiveHeartbeatFails
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+              instance: n1
+            exp_annotations:
+              summary: "n1 cannot renew its heartbeat in the object store"
+              runbook: docs/operate/alerts.md#distlogarchiveheartbeatfails
+      - eval_time: 12m
+        alertname: DistlogArchiveHeartbeatFails
   - name: BackupOld
     interval: 1m
     input_series:

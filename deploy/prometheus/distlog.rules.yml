@@ -193,15 +193,24 @@ groups:
           summary: "the object store of {{ $labels.job }} has lost {{ $value }} archived segments"
           runbook: docs/operate/alerts.md#distloghistorylost
       - alert: DistlogClusterCopied
-        # A new leader reports 0 until the other cluster has seen it, so this looks back.
+        # A new leader reports 0 until it has read the heartbeats, so this looks back.
         expr: >-
           max by (job, namespace, release, shard) (max_over_time(distlog_archive_cluster_copies[5m])) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} shares its id and its object store with another running cluster"
+          summary: "{{ $labels.job }} shares its id and its object store with another cluster"
           runbook: docs/operate/alerts.md#distlogclustercopied
+      - alert: DistlogArchiveHeartbeatFails
+        expr: >-
+          distlog_archive_heartbeat_overdue_seconds > 180
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew its heartbeat in the object store"
+          runbook: docs/operate/alerts.md#distlogarchiveheartbeatfails
       - alert: DistlogBackupOld
         # A node forgets its backups when it restarts, so this looks back.
         expr: >-

@@ -583,6 +583,7 @@ def _archive(samples: MetricSamples, node: Node) -> None:
     samples.put("archive_bytes", sum(each.size for each in archives))
     samples.put("archive_missing_segments", archiver.lost_count)
     samples.put("archive_cluster_copies", len(archiver.copies))
+    samples.put("archive_heartbeat_overdue_seconds", archiver.heartbeat_overdue_s)
     samples.put("archive_backlog_bytes", archiver.backlog_size)
     samples.put("archive_stalled_seconds", archiver.stalled_s)
     samples.put("archive_uploaded_bytes_total", archiver.uploaded_size)

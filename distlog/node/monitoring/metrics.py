@@ -699,7 +699,12 @@ CHAPTERS = (
             ),
             _gauge(
                 "archive_cluster_copies",
-                "Other running clusters with the same id and object store; 0 on followers.",
+                "Other clusters that have used the same id and object store; 0 on followers.",
+            ),
+            _gauge(
+                "archive_heartbeat_overdue_seconds",
+                "For how long the leader has failed to write its heartbeat to the object store, or "
+                "to read the others; 0 on followers.",
             ),
             _gauge(
                 "archive_backlog_bytes",
@@ -713,7 +718,10 @@ CHAPTERS = (
             _counter("archive_uploaded_bytes", "Bytes that this node has uploaded and read back."),
             _counter("archive_downloaded_bytes", "Bytes that it has downloaded for readers."),
             _counter("archive_deleted_objects", "Objects that it has deleted."),
-            _counter("archive_failures", "Uploads, probes, sweeps and inventories that failed."),
+            _counter(
+                "archive_failures",
+                "Uploads, probes, sweeps, inventories and overdue heartbeats that failed.",
+            ),
             _counter("archive_read_failures", "Reads of archived records that failed."),
         ),
     ),

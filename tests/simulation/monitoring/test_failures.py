@@ -14,7 +14,7 @@ import pytest
 
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.errors import Overloaded
+from distlog.errors import ObjectStoreFailed, Overloaded
 from distlog.node import limit_fills
 from distlog.node.monitoring import group_troubles
 from distlog.node.monitoring.scrapers import Scrapers
@@ -33,6 +33,7 @@ from tests.simulation.monitoring.watched import watching
 from tests.simulation.object_store.replays import MemoryStore
 from tests.simulation.shards.kafka_producer import Producer
 from tests.support.authorities import NODE_NAME, Pki, der_of
+from tests.support.faulty_store import FaultyStore
 from tests.support.kafka_batches import kafka_batch
 from tests.support.mirrored import MIRROR_CONFIGS, batches_of, record_at, request_of
 from tests.support.prometheus import needs_prometheus
@@ -247,6 +248,51 @@ async def test_clock_that_jumps_ahead(watched):
     watched.shards[0]["n1"].clock.wall_start_ms += 24 * 3_600_000
     await watched.minutes(2)
     expect(watched, {"ClockWrong n1": 1})
+
+
+# --- The object store -----------------------------------------------------------------------------
+
+
+async def tier(watched):
+    await watched.client.create_topic("t", configs={"remote.storage.enable": "true"})
+    await watched.minutes(2)
+    watched.fails_now()
+
+
+def test_store_that_refuses_heartbeats():
+    store = FaultyStore(MemoryStore())
+
+    def refuse_writes(operation, _key):
+        if operation == "put":
+            raise ObjectStoreFailed(store.url, "unavailable", "too many versions")
+
+    async def story(watched):
+        await tier(watched)
+        store.hook = refuse_writes
+        await watched.minutes(6)
+        store.hook = None
+        await watched.minutes(2)
+        name = "ArchiveHeartbeatFails n1"
+        expect(watched, {name: 6}, ended=[name])
+
+    watching(story, stores={"n1": store})
+
+
+def test_heartbeat_of_a_stopped_copy():
+    store = MemoryStore()
+
+    async def story(watched):
+        await tier(watched)
+        folder = f"{watched.log.attached.configuration.cluster_id}/heartbeats/"
+        store.put(f"{folder}copy", [b'{"leader": "n1 at elsewhere:8400", "term": 99}'])
+        await watched.minutes(20)
+        expect(watched, {"ClusterCopied": 3})
+        for key, _ in list(store.list(folder)):
+            store.delete(key)
+        await watched.minutes(7)
+        expect(watched, {"ClusterCopied": 3}, ended=["ClusterCopied"])
+
+    watching(story, stores={"n1": store})
 
 
 # --- Limits ---------------------------------------------------------------------------------------

@@ -129,7 +129,7 @@ async def test_booted_copy_and_its_original_report_each_other(make_cluster, stor
         assert other.address in node.says()
         doctor = await run("doctor", "--server", node.address)
         assert doctor.status == 4
-        assert f"Its leader is n1 at {other.address}" in " ".join(doctor.output.decode().split())
+        assert f"there name n1 at {other.address}" in " ".join(doctor.output.decode().split())
     async with Client(original.addresses) as client:
         assert await read(client) == VALUES
 
