@@ -56,7 +56,7 @@ MIRROR_SYNCED = "distlog.mirror.synced.ms"
 # Since when `distlog mirror` has failed to copy something that has no mirror topic, such as a
 # group.  The value is the time, a blank, and a text that names these things.
 MIRROR_BEHIND = "distlog.mirror.behind"
-# When a mirror of another distlog was promoted.  Retention counts older records from this time.
+# When the topic was restored, or promoted.  Retention counts older records from this time.
 MIRROR_PROMOTED = "distlog.mirror.promoted.ms"
 LOCAL_RETENTION_SIZE = "local.retention.bytes"
 LOCAL_RETENTION_AGE = "local.retention.ms"

@@ -289,8 +289,9 @@ class Compactor:
         log = partition.log
         partition_id = partition.partition_id
         start = log.start_offset
-        before_ms = self._clock.cutoff_ms(settings.min_lag_ms) if settings.min_lag_ms else None
-        is_paused = settings.min_lag_ms and before_ms is None
+        lag_ms = settings.min_lag_ms
+        before_ms = topic_cutoff_ms(partition.topic, self._clock, lag_ms) if lag_ms else None
+        is_paused = lag_ms and before_ms is None
         if start >= end or is_paused:
             return Backlog(start)
         known_start, backlog = self._measured.get(partition_id, (-1, Backlog(0)))
@@ -322,8 +323,8 @@ class Compactor:
         return self._has_passed(settings.max_lag_ms, backlog.first_ms)
 
     def _has_passed(self, duration_ms: int, since_ms: int) -> bool:
-        cutoff_ms = self._clock.cutoff_ms(duration_ms)
-        return cutoff_ms is not None and since_ms <= cutoff_ms
+        # A pass that comes early does no harm, so this needs no other node's clock.
+        return since_ms + duration_ms <= self._clock.wall_ms()
 
     def _tombstone_horizon(self, partition: Partition) -> int:
         """Return the offset below which tombstones have expired, or 0 if none has expired."""

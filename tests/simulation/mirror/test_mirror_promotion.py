@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from distlog.mirror.promotion import PromotionRefused, fail_over
-from distlog.state.configs import MIRROR_SOURCE
+from distlog.state.configs import MIRROR_PROMOTED, MIRROR_SOURCE
 from tests.simulation.mirror.fake_source import TIME_MS, Stored, simulated
 from tests.support.running import run_by
 
@@ -154,6 +154,7 @@ async def test_groups_leave_gaps_that_expire(sites, *, has_source):
         await sites.run()
         mirror = sites.mirror()
         assert await fail_over(sites.client, mirror.options, sites.clock, mirror.report) == []
+        await sites.client.configure_topic("t", configs={MIRROR_PROMOTED: None})
     await asyncio.sleep(61)
     assert (await sites.client.describe_topic("t")).start_offset == 2
     assert await sites.offset_of("after old") == 2

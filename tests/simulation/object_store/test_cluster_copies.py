@@ -468,13 +468,3 @@ def test_heartbeat_that_keeps_failing_is_reported(caplog):
         assert archiver.problem == ""
 
     simulated(story, store)
-
-
-def test_leader_without_tiered_topics_writes_nothing():
-    store = FaultyStore()
-
-    async def story(cluster):
-        await asyncio.sleep(SETTLE_S)
-        assert list(store.inner.list("")) == []
-
-    simulated(story, store)

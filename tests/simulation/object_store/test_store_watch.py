@@ -70,7 +70,7 @@ def test_store_is_marked_at_once_and_only_if_needed():
     async def story(cluster):
         await wait_for_leader(cluster)
         await asyncio.sleep(SETTLE_S)
-        assert not store.counts
+        assert store.counts == {"list": 1}, "the leader only looks for heartbeats"
         await created(cluster)
         await asyncio.sleep(1)
         assert len(marks(store)) == 1

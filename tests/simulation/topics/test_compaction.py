@@ -53,6 +53,9 @@ SURVEYS_S = 2.0
 async def created(
     cluster: SimulatedCluster, settings: TopicSettings = EAGER, retention: Retention = KEEP_ALL
 ) -> ReplicatedLog:
+    # Ages count only as far as the other clocks confirm them.
+    for machine in cluster.machines.values():
+        machine.clock.wall_start_ms = cluster["n1"].clock.wall_start_ms
     log = await wait_for_leader(cluster)
     await log.admin.create_topic(USERS.topic, LIMITS, retention, settings=settings)
     return log
