@@ -336,7 +336,25 @@ def test_cluster_deletes_garbage_during_a_rolling_upgrade():
             assert len(keys(store)) == 4 - number
             assert name == "n1" or log_of(cluster[name]).archiver.copies == []
 
-    simulated(story, store, THREE, released=("n1",), version="0.9.0")
+    simulated(story, store, THREE, released=("n1",))
+
+
+def test_copy_and_an_original_of_the_last_release_spare_each_other():
+    store = FaultyStore()
+
+    async def story(original):
+        await created(original, 10)
+        await asyncio.sleep(SETTLE_S)
+        archived = keys(store)
+        copy = copy_of(original)
+        await copy.start()
+        await (await wait_for_leader(copy)).admin.delete_topic(EVENTS.topic)
+        await log_of(original["n1"]).admin.trim_topic(EVENTS, 6)
+        await asyncio.sleep(2 * heartbeats.WRITES_PER_KEY + EXPIRY_S)
+        assert keys(store) == archived != []
+        assert reports(copy) == ["n1 at n1:8400"]
+
+    simulated(story, store, released=ONE)
 
 
 def test_cluster_that_goes_back_to_its_last_state_deletes_garbage():
