@@ -5,14 +5,10 @@ Windows and PowerShell write UTF-16.
 
 from __future__ import annotations
 
-import codecs
+import webencodings
 
-# Encodings by the byte-order mark at the start of a file.
-ENCODINGS_BY_MARK = {
-    codecs.BOM_UTF8: "utf-8",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-}
+# An encoding that maps each byte to a character, and back.  No byte-order mark selects it.
+RAW_BYTES = "x-user-defined"
 REMEDY = "save it as UTF-8"
 
 
@@ -21,17 +17,28 @@ def decode_text(data: bytes) -> str:
 
     Raises ValueError, which names the first invalid line and the remedy.
     """
-    mark, encoding = next(
-        ((mark, name) for mark, name in ENCODINGS_BY_MARK.items() if data.startswith(mark)),
-        (b"", "utf-8"),
-    )
+    text: str
     try:
-        text = data[len(mark) :].decode(encoding)
+        text, _ = webencodings.decode(data, "utf-8", errors="strict")
     except UnicodeDecodeError as error:
-        before = data[len(mark) : len(mark) + error.start].decode(encoding)
-        name = encoding[:6].upper()
-        line_number = before.count("\n") + 1
-        raise ValueError(f"line {line_number} is not {name}: {REMEDY}") from None
+        raise ValueError(f"line {line_number_of(error)} {encoding_problem(error)}") from None
     if "\0" in text:
         raise ValueError(f"it has zero bytes, like UTF-16 without a byte-order mark: {REMEDY}")
     return text
+
+
+def has_mark(data: bytes) -> bool:
+    """Tell whether a file begins with a byte-order mark."""
+    _, encoding = webencodings.decode(data, RAW_BYTES)
+    return bool(encoding.name != RAW_BYTES)
+
+
+def line_number_of(error: UnicodeDecodeError) -> int:
+    """Return the line of the first invalid byte, counted from 1 in the decoder's input."""
+    return error.object[: error.start].decode(error.encoding).count("\n") + 1
+
+
+def encoding_problem(error: UnicodeDecodeError) -> str:
+    """Return what is wrong with a line, such as "is not UTF-8", and the remedy."""
+    name = error.encoding.removesuffix("-le").removesuffix("-be").upper()
+    return f"is not {name}: {REMEDY}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from distlog.base.display import time_text
 from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.node.config import ServeConfig
@@ -218,12 +218,6 @@ def local_administrators(config: ServeConfig) -> list[StoredUser]:
     # The subjects of tokens get no password: only the issuer vouches for them.
     names = (each for each in config.acl_administrators if not each.startswith(TOKEN_NAMES))
     return [StoredUser(name, credentials) for name in names]
-
-
-def time_text(milliseconds: int) -> str:
-    """Return a time since the Unix epoch as 2026-01-31T12:00:00.123Z."""
-    moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(milliseconds // 1000))
-    return f"{moment}.{milliseconds % 1000:03d}Z"
 
 
 def reached_by(config: ServeConfig) -> str:

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from distlog.base.texts import ENCODINGS_BY_MARK
+from distlog.base.texts import has_mark
 from distlog.errors import ConfigurationInvalid
 from distlog.security.files import FileReader, read_whole
 
@@ -212,7 +212,7 @@ def _read(flag: str, path: str, files: FileReader, *, is_secret: bool = False) -
     if is_secret and content.is_world_readable:
         problem = f"every user of this machine can read {path}: chmod 600 (or 640) {path}"
         raise ConfigurationInvalid(flag, problem)
-    if content.data.startswith(tuple(ENCODINGS_BY_MARK)):
+    if has_mark(content.data):
         # OpenSSL reads the file itself, and finds nothing behind the mark.
         problem = f"{path} begins with a byte-order mark, as Windows writes it: save it as ASCII"
         raise ConfigurationInvalid(flag, problem)

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from textwrap import shorten
 
-from distlog.base.texts import REMEDY
+from distlog.base.texts import REMEDY, encoding_problem
 from distlog.cli.records.csv_headings import is_repeat, is_row_count, is_ruler
 from distlog.cli.records.csv_layout import Layout, find_layout
 from distlog.cli.records.csv_rows import Row, RowSplitter
@@ -104,8 +104,8 @@ class CsvReader:
     def _decoded(self, line: bytes) -> str:
         try:
             return line.decode()
-        except UnicodeDecodeError:
-            raise InvalidInput(f"line {self._line_count}", f"is not UTF-8: {REMEDY}") from None
+        except UnicodeDecodeError as error:
+            raise InvalidInput(f"line {self._line_count}", encoding_problem(error)) from None
 
     def _hold(self, line: bytes) -> bool:
         """Add a line to the sample; return whether the sample is complete."""

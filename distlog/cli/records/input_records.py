@@ -13,6 +13,7 @@ import json
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from distlog.base.texts import encoding_problem
 from distlog.cli.records.input_errors import InvalidInput
 from distlog.schemas.json_values import json_text, load_json
 
@@ -142,7 +143,9 @@ class JsonReader:
         location = f"line {self._count}"
         try:
             fields = load_json(line, refuses_repeats=True)
-        except (json.JSONDecodeError, UnicodeError, RecursionError):
+        except UnicodeDecodeError as error:
+            raise InvalidInput(location, encoding_problem(error)) from None
+        except (json.JSONDecodeError, RecursionError):
             fields = None
         except ValueError as error:
             raise InvalidInput(location, f"cannot be read: {error}") from None

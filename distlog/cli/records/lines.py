@@ -8,11 +8,12 @@ With a conversion, the input also goes through `unpacking`.
 from __future__ import annotations
 
 import asyncio
-import codecs
 import os
 from collections.abc import AsyncGenerator, Callable
 
-from distlog.base.texts import ENCODINGS_BY_MARK
+import webencodings
+
+from distlog.base.texts import RAW_BYTES, encoding_problem, line_number_of
 from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.unpacking import unpacked
 from distlog.errors import RecordTooLarge
@@ -131,10 +132,9 @@ class TextConversion:
         """
         self._warn = warn
         self._keeps_returns = keeps_returns
-        # The first bytes, until they show whether they are a byte-order mark; None afterwards.
-        self._beginning: bytes | None = b""
-        # The decoder for UTF-16.
-        self._decoder: codecs.IncrementalDecoder | None = None
+        self._decoder = webencodings.IncrementalDecoder(RAW_BYTES, errors="strict")
+        # The newlines in the UTF-16 that was converted so far.
+        self._newline_count = 0
         self._has_ended_line = False
         self._has_windows_ends = False
         # The conversions that were not reported yet.
@@ -145,21 +145,18 @@ class TextConversion:
 
         Raises InvalidInput if the mark says UTF-16 but the bytes are not.
         """
-        if self._beginning is not None:
-            chunk = self._beginning + chunk
-            is_cut = any(mark.startswith(chunk) for mark in ENCODINGS_BY_MARK if mark != chunk)
-            if is_cut and not is_last:
-                self._beginning = chunk
-                return b""
-            self._beginning = None
-            chunk = self._without_mark(chunk)
-        if self._decoder is None:
+        if self._decoder.encoding is None:
+            chunk = self._without_mark(chunk, is_last=is_last)
+        if self._decoder.encoding is None or not self._decoder.encoding.name.startswith("utf-16"):
+            # Lines that are no text keep their bytes, and the others need no conversion.
             return chunk
         try:
-            return self._decoder.decode(chunk, is_last).encode()
-        except UnicodeError as error:
-            problem = f"has the byte-order mark of UTF-16, but is not UTF-16 ({error}); {KEEP_ALL}"
-            raise InvalidInput("the input", problem) from None
+            text: str = self._decoder.decode(chunk, is_last)
+        except UnicodeDecodeError as error:
+            line = f"line {self._newline_count + line_number_of(error)}"
+            raise InvalidInput(line, f"{encoding_problem(error)}; {KEEP_ALL}") from None
+        self._newline_count += text.count("\n")
+        return text.encode()
 
     def lines(self, lines: list[bytes]) -> list[bytes]:
         """Return whole lines, given without their newlines, as records."""
@@ -183,13 +180,17 @@ class TextConversion:
             self._warn(f"{' and '.join(self._unreported)}; {KEEP_ALL}")
             self._unreported = []
 
-    def _without_mark(self, beginning: bytes) -> bytes:
-        for mark, encoding in ENCODINGS_BY_MARK.items():
-            if beginning.startswith(mark):
-                if encoding == "utf-8":
-                    self._unreported.append("removing the byte-order mark")
-                else:
-                    self._decoder = codecs.getincrementaldecoder(encoding)()
-                    self._unreported.append("converting UTF-16 to UTF-8")
-                return beginning[len(mark) :]
-        return beginning
+    def _without_mark(self, chunk: bytes, *, is_last: bool) -> bytes:
+        """Pass bytes to the decoder until it knows the encoding, and return all but the mark."""
+        while self._decoder.encoding is None:
+            if not chunk and not is_last:
+                return b""
+            byte = chunk[:1]
+            # No mark has a newline, so a short first line need not wait for further bytes.
+            held = self._decoder.decode(byte, final=byte in (b"\n", b""))
+            chunk = webencodings.encode(held, RAW_BYTES) + chunk[1:]
+        if self._decoder.encoding.name == "utf-8":
+            self._unreported.append("removing the byte-order mark")
+        elif self._decoder.encoding.name != RAW_BYTES:
+            self._unreported.append("converting UTF-16 to UTF-8")
+        return chunk

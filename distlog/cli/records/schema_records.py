@@ -6,6 +6,7 @@ import argparse
 from typing import TYPE_CHECKING, Any
 
 from distlog.base.display import printable
+from distlog.base.texts import encoding_problem
 from distlog.cli.common.arguments import count
 from distlog.cli.common.terminal import print_remark
 from distlog.cli.records.input_errors import InvalidInput
@@ -155,6 +156,8 @@ class SchemaReader:
         version = encoder.version
         try:
             value = load_json(text, refuses_repeats=True)
+        except UnicodeDecodeError as error:
+            raise InvalidInput(location, encoding_problem(error)) from None
         except (ValueError, RecursionError) as error:
             cause = (
                 "it is nested too deeply"

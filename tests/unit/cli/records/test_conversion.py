@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import codecs
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -62,6 +64,23 @@ def test_only_returns_stay_one_record_with_a_warning(encoding) -> None:
     assert "end only in \\r" in told[-1]
 
 
-def test_wrong_bom_is_refused() -> None:
-    with pytest.raises(InvalidRequest, match="has the byte-order mark of UTF-16, but is not"):
-        converted([b"\xff\xfe\0\xdc"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("size", [1, 5, 99])
+def test_invalid_utf16_is_refused_with_its_line(encoding: str, size: int) -> None:
+    whole = "\ufeffeins\nzwei\ndrei".encode(encoding)
+    for data in (whole + "\udc80ß\n".encode(encoding, "surrogatepass"), whole[:-1]):
+        with pytest.raises(InvalidRequest, match="line 3: is not UTF-16"):
+            converted([data[start : start + size] for start in range(0, len(data), size)])
+
+
+@pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8])
+@pytest.mark.parametrize("line", [b"\xff", b"\xef\xbb", b"\xfe\0K\xf6ln\xc3", b"\xed\xb2\x80"])
+def test_line_that_is_no_text_keeps_its_bytes(mark: bytes, line: bytes) -> None:
+    data = mark + line
+    assert converted([data])[0] == [line]
+    assert converted([bytes([byte]) for byte in data])[0] == [line]
+
+
+@pytest.mark.parametrize("line", [b"\n", b"a\n", b"\xef\n"])
+def test_short_first_line_is_not_held_back(line: bytes) -> None:
+    assert TextConversion(print).text(line) == line

@@ -78,6 +78,7 @@ def test_arguments_keep_their_bytes() -> None:
     [
         (b"plain text", "line 1: is not a JSON object"),
         (b"[1]", "line 1: is not a JSON object"),
+        ('{"value": "Köln"}'.encode("cp1252"), "line 1: is not UTF-8: save it as UTF-8"),
         (b"[" * 100_000, "line 1: is not a JSON object"),
         (b'{"name": "x"}', "line 1: has no value"),
         (b'{"value": null, "value_base64": 5}', "line 1: has no text in value_base64"),
