@@ -27,7 +27,12 @@ LOST_TYPES = {
     "UInt128": "Arrow has no such numbers",
     "TIME WITH TIME ZONE": "DuckDB would drop the zone",
     "BIT": "DuckDB would pass its internal bytes",
+    "VARIANT": "DuckDB would pass its internal bytes",
 }
+# Only in a column of its own does `batches_of` check the values of this type.
+LOST_INNER_TYPES = LOST_TYPES | {"UHUGEINT": "DuckDB would make large numbers negative"}
+# The ids of DuckDB's types that have `children`.
+NESTED_TYPES = ("list", "array", "struct", "tuple", "map")
 # The kinds of Python objects that Arrow silently converts into each other.  Subclasses come first.
 KINDS: dict[Any, str] = {
     (bool, np.bool_): "booleans",
@@ -48,9 +53,8 @@ def reader_of(frame: Any) -> pa.RecordBatchReader:
         hint = ": call its collect()" if hasattr(frame, "collect") else ""
         kind = type(frame).__name__
         raise TypeError(f"a frame must come from pandas, Polars, DuckDB or Arrow, not {kind}{hint}")
-    for name, given in _type_names(frame).items():
-        # DuckDB spells a list as TYPE[].
-        if cause := LOST_TYPES.get(given.partition("[")[0]):
+    for name, given in _own_types(frame).items():
+        if cause := _loss_of(given, LOST_TYPES):
             problem = f"has the type {given}, and {cause}: convert it to a text"
             raise InvalidRequest(f"column {name!r}", problem)
     pandas = sys.modules.get("pandas")
@@ -65,7 +69,7 @@ def reader_of(frame: Any) -> pa.RecordBatchReader:
 
 def batches_of(frame: Any, reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
     """Yield the batches of a frame's reader.  Raises InvalidRequest."""
-    unsigned = [name for name, given in _type_names(frame).items() if given == "UHUGEINT"]
+    unsigned = [name for name, given in _own_types(frame).items() if str(given) == "UHUGEINT"]
     for batch in reader:
         for name in unsigned:
             if (pc.min(batch[name]).as_py() or 0) < 0:
@@ -74,11 +78,19 @@ def batches_of(frame: Any, reader: pa.RecordBatchReader) -> Iterator[pa.RecordBa
         yield batch
 
 
-def _type_names(frame: Any) -> dict[str, str]:
-    """Return the library's own name for the type of each column, if the frame has them."""
+def _own_types(frame: Any) -> dict[str, Any]:
+    """Return the library's own type of each column, if the frame has them."""
     if not hasattr(type(frame), "columns") or not hasattr(type(frame), "dtypes"):
         return {}
-    return dict(zip(frame.columns, map(str, frame.dtypes), strict=True))
+    return dict(zip(frame.columns, frame.dtypes, strict=True))
+
+
+def _loss_of(given: Any, causes: dict[str, str]) -> str | None:
+    """Return why values of a library's type would change, at any depth; None if they would not."""
+    if getattr(given, "id", None) not in NESTED_TYPES:
+        return causes.get(str(given))
+    inner = (_loss_of(child, LOST_INNER_TYPES) for _, child in given.children)
+    return next(filter(None, inner), None)
 
 
 def _pandas_table(pandas: Any, frame: Any) -> pa.Table:

@@ -37,7 +37,7 @@ from distlog.client.frames.column_types import (
     type_of,
 )
 from distlog.client.frames.columns import HEADERS, TABLE_SIZE
-from distlog.client.frames.typed_values import key_text
+from distlog.client.frames.typed_values import key_text, unit_ns
 from distlog.errors import InvalidRequest, causes
 from distlog.records.kafka.packing import TIME_MAX_MS
 from distlog.schemas.wire import VALUE_HEADER
@@ -48,6 +48,8 @@ RUN_COUNT_MAX = 1 << 13
 OBVIOUS_TYPES = (pa.bool_(), pa.int64(), pa.float64(), pa.string())
 # pandas adds this column for an index without a name, as every filtered frame has.
 UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
+# The end of a time's fraction.  The groups are the digits to keep, and the zone.
+TRAILING_ZEROS = r"(?:(\.\d*[1-9])0*|\.0+)(Z?)$"
 # These headers describe the encoding of a value, so they are dropped if it is encoded again.
 ENCODING_HEADERS = (TYPES_HEADER, VALUE_HEADER)
 
@@ -160,7 +162,7 @@ def _rows(batch: pa.RecordBatch, names: list[str], roles: Roles, encoding: Encod
     if rows:
         chosen = batch.select(names)
         if len(rows) < len(batch):
-            chosen = chosen.take(rows)
+            chosen = _only_rows(chosen, rows)
         encoded, added = encoding.of_fields(_as_fields(chosen))
         for row, value in zip(rows, encoded, strict=True):
             values[row] = value
@@ -175,6 +177,12 @@ def _rows(batch: pa.RecordBatch, names: list[str], roles: Roles, encoding: Encod
     fields = zip(values, keys, (each or () for each in headers), times_ms, partitions, strict=True)
     # This runs no Python code for each row, unlike `Row(*each)`.
     return list(map(tuple.__new__, repeat(Row), fields))
+
+
+def _only_rows(batch: pa.RecordBatch, rows: list[int]) -> pa.RecordBatch:
+    """Return these rows.  Arrow's `take` refuses the views in which Polars passes texts."""
+    runs = np.split(rows, np.flatnonzero(np.diff(rows) > 1) + 1)
+    return pa.concat_batches([batch.slice(run[0], len(run)) for run in runs])
 
 
 def _as_fields(batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -213,8 +221,19 @@ def _bytes(array: pa.Array) -> list[Any]:
 
 
 def _keys(array: pa.Array) -> list[Any]:
-    """Return bytes as they are, and anything else as its text."""
+    """Return bytes as they are, and anything else as its text.
+
+    The text of a time depends on neither its unit nor its zone, which libraries choose freely.
+    """
     array = _portable_scalars(array)
+    given = array.type
+    if types.is_duration(given):
+        counts = array.cast(pa.int64()).to_pylist()
+        return [None if count is None else b"%d" % (count * unit_ns(given)) for count in counts]
+    if types.is_timestamp(given) and given.tz is not None:
+        array = array.cast(pa.timestamp(given.unit, "UTC"))
+    if types.is_timestamp(given) or types.is_time(given):
+        array = pc.replace_substring_regex(array.cast(pa.string()), TRAILING_ZEROS, r"\1\2")
     return _bytes(array if types.is_binary(array.type) else array.cast(pa.string()))
 
 

@@ -461,3 +461,45 @@ def test_written_scan_forgets_the_schema_in_its_headers(log: SyncClient) -> None
     log.produce(topics[0], b"\x0e", headers={"__value_schema_id": b"\1" + UUID(old.guid).bytes})
     log.write_frame(topics[1], log.scan(topics[0], format="registry"), format="registry")
     assert log.scan(topics[1], format="registry").to_arrow()["id"].to_pylist() == [7]
+
+
+@pytest.mark.parametrize(
+    "value", ["['1'::bit]", "{'a': [1::uhugeint]}", "map {1: '12:00:00+02'::timetz}", "1::variant"]
+)
+def test_types_that_duckdb_would_change_are_refused(log: SyncClient, value: str) -> None:
+    import duckdb
+
+    with pytest.raises(InvalidRequest, match=r"column 'c': .* DuckDB would"):
+        log.write_frame(topic_with(log, []), duckdb.sql(f"select {value} as c"))
+
+
+def test_texts_of_polars_are_written_beside_a_tombstone(log: SyncClient) -> None:
+    import polars as pl
+
+    values = [b'{"s":"a","l":["b"]}', None, b'{"s":"c","l":[]}', b'{"s":"d","l":[null]}']
+    frame = pl.DataFrame(log.scan(topic_with(log, values), format="json"))
+    log.write_frame(copy := topic_with(log, []), frame)
+    assert log.scan(copy).to_arrow()["_value"].to_pylist() == values
+
+
+def test_key_of_a_time_has_no_unit_and_no_zone(log: SyncClient) -> None:
+    import pyarrow as pa
+
+    for kinds, expected in (
+        (
+            [pa.timestamp("ms"), pa.timestamp("ns")],
+            ["1970-01-01 00:00:10", "1970-01-01 00:00:00.5"],
+        ),
+        (
+            [pa.timestamp("ms", "Asia/Tokyo"), pa.timestamp("us", "Etc/UTC")],
+            ["1970-01-01 00:00:10Z", "1970-01-01 00:00:00.5Z"],
+        ),
+        ([pa.time32("ms"), pa.time64("ns")], ["00:00:10", "00:00:00.5"]),
+        ([pa.duration("ms"), pa.duration("us")], ["10000000000", "500000000"]),
+    ):
+        topic = topic_with(log, [])
+        for kind in kinds:
+            times = pa.array([10_000, 500, None], kinds[0]).cast(kind)
+            log.write_frame(topic, pa.table({"at": times}), key="at")
+        keys = log.scan(topic).to_arrow()["_key"].cast(pa.string()).to_pylist()
+        assert keys == [*expected, None] * 2
