@@ -2,6 +2,9 @@
 
 Readers combine the files by the names of their columns.  So a column only gets a type that pandas,
 Polars and DuckDB can mix with its earlier types.  For any other type, the field gets a new column.
+
+A field that has had no value has the type null, which Iceberg refuses.  Files omit such a field.
+They cannot omit the items of an empty list, so they guess that these are texts.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import shlex
 import pyarrow as pa
 from pyarrow import types
 
+from distlog.cli.common.terminal import print_remark
 from distlog.cli.records.export_files import Settings
 from distlog.client.frames.column_types import (
     JSON_TEXT,
@@ -21,7 +25,14 @@ from distlog.client.frames.column_types import (
     readable,
 )
 from distlog.client.frames.decoding import FieldDecoder, column_names
-from distlog.client.frames.merging import common, differences, merged, merged_fields, wider
+from distlog.client.frames.merging import (
+    common,
+    differences,
+    fields_of,
+    merged,
+    merged_fields,
+    wider,
+)
 
 # Readers derive a column of this name from the directory `partition=P`.  It would hide a field of
 # the same name.
@@ -38,29 +49,77 @@ def _names(settings: Settings) -> dict[str, str]:
     return column_names(settings.columns, settings.moved, (DIRECTORY_COLUMN, *settings.retired))
 
 
+def file_schema(settings: Settings) -> pa.Schema:
+    """Return the columns of the next file."""
+    return FieldDecoder(
+        _typed_fields(given_fields(settings.columns)), names=_names(settings)
+    ).schema
+
+
+def note_guesses(settings: Settings) -> bool:
+    """Note the types that the next file guesses.  Return whether the settings have changed."""
+    fields = given_fields(settings.columns)
+    guesses = {name: kind for name, kind in _typed_fields(fields).items() if kind != fields[name]}
+    old = given_fields(settings.guessed)
+    new = merged_fields(old, guesses, lambda earlier, _: earlier)
+    settings.guessed = {name: name_of(kind) for name, kind in new.items()}
+    return new != old
+
+
+def _typed_fields(fields: Fields) -> Fields:
+    """Return fields without the type null, at any depth."""
+    return {name: _typed(kind) for name, kind in fields.items() if not types.is_null(kind)}
+
+
+def _typed(given: pa.DataType) -> pa.DataType:
+    if types.is_struct(given):
+        # Parquet has no struct without fields.
+        return pa.struct(_typed_fields(fields_of(given)) or {given[0].name: pa.string()})
+    if types.is_map(given):
+        return pa.map_(given.key_type, _typed(given.item_type))
+    if types.is_list(given):
+        return pa.list_(_typed(given.value_type))
+    return pa.string() if types.is_null(given) else given
+
+
 def choose_types(settings: Settings, chosen: Fields) -> list[str]:
     """Give fields the types of --column.  Return a remark for each changed column."""
     remarks = []
     for name, new in chosen.items():
         old = given_fields(settings.columns).get(name, pa.null())
-        names = _names(settings)
-        if all(_can_mix(*each) for each in differences(old, new)):
+        guessed = given_fields(settings.guessed).get(name, old)
+        if _can_follow(old, new) and _can_follow(guessed, new):
             new = merged(old, new, lambda _, each: each)
         else:
-            settings.retired.append(names.pop(name))
-            # The other fields keep their columns, even if one of them has the next free name.
-            reserved = (DIRECTORY_COLUMN, *settings.retired)
-            names = column_names(settings.columns, names, reserved)
-            settings.moved = {field: each for field, each in names.items() if field != each}
-        if old not in (new, pa.null()):
-            remarks.append(
-                f"later files have the field {name!r} as {_type_text(new)}, "
-                f"in the column {names[name]!r}"
-            )
+            _move(settings, name)
         settings.columns[name] = name_of(new)
+        if old not in (new, pa.null()):
+            remarks.append(_remark(settings, name, new))
         if name not in settings.chosen:
             settings.chosen.append(name)
     return remarks
+
+
+def _move(settings: Settings, name: str) -> None:
+    """Give a field a new column."""
+    names = _names(settings)
+    settings.retired.append(names.pop(name))
+    # The other fields keep their columns, even if one of them has the next free name.
+    names = column_names(settings.columns, names, (DIRECTORY_COLUMN, *settings.retired))
+    settings.moved = {field: each for field, each in names.items() if field != each}
+    settings.guessed.pop(name, None)
+
+
+def _remark(settings: Settings, name: str, new: pa.DataType) -> str:
+    return (
+        f"later files have the field {name!r} as {_type_text(new)}, "
+        f"in the column {_names(settings)[name]!r}"
+    )
+
+
+def _can_follow(old: pa.DataType, new: pa.DataType) -> bool:
+    """Tell whether readers can mix the files of a column with these two types."""
+    return all(_can_mix(*pair) for pair in differences(old, new))
 
 
 def _can_mix(old: pa.DataType, new: pa.DataType) -> bool:
@@ -80,6 +139,10 @@ def widen(settings: Settings, found: Fields) -> bool:
     for name in old.keys() & found.keys() & set(settings.chosen):
         new[name] = merged(old[name], found[name], lambda each, _: each)
     settings.columns = {name: name_of(each) for name, each in new.items()}
+    for name, guessed in given_fields(settings.guessed).items():
+        if name in new and not _can_follow(guessed, new[name]):
+            _move(settings, name)
+            print_remark(_remark(settings, name, new[name]))
     return new != old
 
 

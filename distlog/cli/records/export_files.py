@@ -55,6 +55,8 @@ class Settings(msgspec.Struct):
     moved: dict[str, str] = {}
     # The columns that fields have left.
     retired: list[str] = []
+    # By field that is partly of the type null: its type in the files, which may guess texts.
+    guessed: dict[str, Any] = {}
     # The cluster id of each data shard of the topic.  The file lacks it for other topics.
     shard_ids: dict[int, str] | msgspec.UnsetType = msgspec.UNSET
 
@@ -66,6 +68,7 @@ def parse_settings(data: bytes) -> Settings:
     try:
         settings = msgspec.json.decode(data, type=Settings)
         given_fields(settings.columns)
+        given_fields(settings.guessed)
     except (TypeError, RecursionError, InvalidRequest) as error:
         raise ValueError(str(error)) from None
     names = [*OWN_COLUMNS, *settings.moved.values()]

@@ -38,6 +38,7 @@ COLUMNS = (
 )
 SETTINGS = (
     b'{"cluster_id":"c","format":"json","starts":[0,7],"version":2,"chosen":["a"],'
+    b'"guessed":{"l":["string"]},'
     b'"moved":{"a":"a_"},"retired":["a"],"columns":{"a":"int64","o":{"l":["date32[day]"]}}}'
 )
 SCALAR = re.compile(rb':("[^"]*"|[^,\[\]{}"]+)')

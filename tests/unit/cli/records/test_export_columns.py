@@ -237,3 +237,73 @@ def test_export_of_0_4_0_stops_at_a_changed_meaning(tmp_path, schema, value, fla
 
     serve(body)
     assert len(list(tmp_path.rglob("*.parquet"))) == 1
+
+
+def tables_of(directory):
+    import pyarrow.parquet as pq
+
+    return [pq.ParquetFile(path).read() for path in sorted(directory.rglob("*.parquet"))]
+
+
+def export_one_by_one(directory, *values):
+    async def body(server):
+        for value in values:
+            await server.node.append(json.dumps(value).encode())
+            assert (await run_export(server, str(directory), "--format", "json")).errors == 0
+
+    serve(body)
+
+
+def test_no_column_has_the_type_null(tmp_path):
+    first = {
+        "coupon": None,
+        "tags": [],
+        "home": {"city": "Ulm", "zip": None, "more": {}},
+        "gift": {"note": None},
+        "lines": [{"count": 1, "color": None}, None],
+        "holes": [[None], []],
+    }
+    later = {"coupon": 5, "tags": ["red"], "home": {"zip": 89073}, "gift": {"note": "hi"}}
+    export_one_by_one(tmp_path, first, later)
+    tables = tables_of(tmp_path)
+    assert not any("null" in str(column.type) for table in tables for column in table.schema)
+    (row,) = tables[0].to_pylist()
+    assert {name: value for name, value in row.items() if name[0] != "_"} == {
+        "tags": [],
+        "home": {"city": "Ulm", "more": "{}"},
+        "gift": {"note": None},
+        "lines": [{"count": 1}, None],
+        "holes": [[None], []],
+    }
+    assert query(tmp_path, "coupon, tags, home.zip, gift.note") == [
+        (None, [], None, None),
+        (5, ["red"], 89073, "hi"),
+    ]
+
+
+def test_wrong_guess_gives_a_new_column(tmp_path, capsys):
+    export_one_by_one(tmp_path, {"ids": []}, {"ids": [7]}, {"ids": [0.5]})
+    assert query(tmp_path, "ids, ids_") == [([], None), (None, [7]), (None, [0.5])]
+    assert capsys.readouterr().err.count("in the column 'ids_'") == 1
+
+
+def test_chosen_type_replaces_a_guess_in_a_new_column(tmp_path):
+    async def body(server):
+        await server.node.append(b'{"ids":[]}')
+        await run_export(server, str(tmp_path), "--format", "json")
+        await server.node.append(b'{"ids":[7]}')
+        await run_export(server, str(tmp_path), "--column", 'ids=["int8"]')
+
+    serve(body)
+    assert query(tmp_path, "ids, ids_") == [([], None), (None, [7])]
+
+
+def test_null_columns_of_0_4_0_get_their_types(tmp_path):
+    async def body(server):
+        await server.node.append(b'{"id":1,"coupon":null,"ids":[]}')
+        await run_export_of_0_4_0(server, tmp_path, "--format", "json")
+        await server.node.append(b'{"id":2,"coupon":5,"ids":[7]}')
+        await run_export(server, str(tmp_path))
+
+    serve(body)
+    assert query(tmp_path, "id, coupon, ids") == [(1, None, []), (2, 5, [7])]
