@@ -177,7 +177,7 @@ class OpenProducerRequest(_message.Message):
     def __init__(self, producer_id: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class OpenProducerResponse(_message.Message):
-    __slots__ = ("producer_id", "epoch", "partition_count", "attributes_known", "producer_byte_rate", "has_shards", "record_size_max")
+    __slots__ = ("producer_id", "epoch", "partition_count", "attributes_known", "producer_byte_rate", "has_shards", "record_size_max", "topic_is_missing")
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -185,6 +185,7 @@ class OpenProducerResponse(_message.Message):
     PRODUCER_BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
     HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_IS_MISSING_FIELD_NUMBER: _ClassVar[int]
     producer_id: int
     epoch: int
     partition_count: int
@@ -192,7 +193,8 @@ class OpenProducerResponse(_message.Message):
     producer_byte_rate: int
     has_shards: bool
     record_size_max: int
-    def __init__(self, producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., partition_count: _Optional[int] = ..., attributes_known: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., has_shards: _Optional[bool] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    topic_is_missing: bool
+    def __init__(self, producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., partition_count: _Optional[int] = ..., attributes_known: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., has_shards: _Optional[bool] = ..., record_size_max: _Optional[int] = ..., topic_is_missing: _Optional[bool] = ...) -> None: ...
 
 class GetServersRequest(_message.Message):
     __slots__ = ()

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 import pytest
 from grpc_health.v1 import health_pb2
 
+from distlog.api.log.v1 import log_pb2
+from distlog.api.log.v1.log_pb2_grpc import LogStub
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.security.policy import Permission, Rule
 from distlog.server.grpc.rpcs import RPCS
@@ -100,6 +102,16 @@ async def test_denial_hides_whether_topic_exists() -> None:
             assert str(there).replace("bills", "X") == str(not_there).replace("nowhere", "X")
         assert server.node.calls["reads.read"].count == 0
         assert server.node.calls["reads.topic"].count == 0
+
+
+async def test_new_producer_learns_only_of_its_own_missing_topics() -> None:
+    async with asyncio.timeout(60), secured(POLICY) as server:
+        await fill_anew(server)
+        open_producer = LogStub(server.channel("writer")).OpenProducer
+        expected = {"orders-1": False, "orders-none": True, "bills": False, "nowhere": False}
+        for topic, is_missing in expected.items():
+            opened = await open_producer(log_pb2.OpenProducerRequest(topic=topic))
+            assert opened.topic_is_missing == is_missing, topic
 
 
 async def test_backup_needs_the_cluster_and_all_topics() -> None:
