@@ -84,6 +84,8 @@ class Batch:
     topic: str = ""
     # Whether the consumer has chosen this partition, and not the program; see `offset_in`.
     of_several: bool = False
+    # If set, the records of Kafka batches with other times count as gaps; see `within`.
+    times_ms: range | None = None
 
     def __reduce__(self) -> tuple[Callable[..., Batch], tuple[object, ...]]:
         # A memoryview cannot be pickled.
@@ -102,6 +104,12 @@ class Batch:
             return self
         return replace(self, wanted=range(offset, self.wanted.stop))
 
+    def within(self, times_ms: range) -> Batch:
+        """Return the same batch, with only the requested records that have these times."""
+        if self.attributes & ATTRIBUTE_KAFKA:
+            return replace(self, times_ms=times_ms)
+        return self if self.timestamp_ms in times_ms else self.from_offset(self.wanted.stop)
+
     def decode_from(self, offset: int) -> tuple[Iterator[Record], int]:
         """Return the requested records from `offset` on, and the end of their offsets."""
         return self.from_offset(offset).records(), self.wanted.stop
@@ -119,7 +127,7 @@ class Batch:
         if not self.attributes & ATTRIBUTE_KAFKA:
             return not self.wanted
         try:
-            if not is_gap(self, self.wanted):
+            if self.times_ms is None and not is_gap(self, self.wanted):
                 return False
         except BatchRefused as error:
             raise self._unreadable(error) from None
@@ -133,7 +141,9 @@ class Batch:
             AnswerInvalid: The frames are malformed.
         """
         try:
-            return self._read_kafka(lambda record: record.offset) if has_gaps(self) else self.wanted
+            if self.times_ms is None and not has_gaps(self):
+                return self.wanted
+            return self._read_kafka(lambda record: record.offset)
         except BatchRefused as error:
             raise self._unreadable(error) from None
 
@@ -158,7 +168,7 @@ class Batch:
         offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
         if self.attributes & ATTRIBUTE_KAFKA:
             try:
-                return iter(_from_kafka(records_of(self, self.wanted), offset_type))
+                return iter(_from_kafka(self._kafka_records(), offset_type))
             except BatchRefused as error:
                 raise self._unreadable(error) from None
         data = self._data()
@@ -193,12 +203,19 @@ class Batch:
             if offset >= self.wanted.start:
                 yield self.frames[start:position]
 
+    def _kafka_records(self) -> Iterator[KafkaRecord]:
+        records = records_of(self, self.wanted)
+        times_ms = self.times_ms
+        if times_ms is None:
+            return records
+        return (record for record in records if record.timestamp_ms in times_ms)
+
     def _read_kafka(self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
         """Apply `form` to all requested records at once, so that a malformed batch fails early."""
         try:
             # Keep no list of KafkaRecords: collecting their garbage would take longer than all the
             # other work.
-            return [form(record) for record in records_of(self, self.wanted)]
+            return [form(record) for record in self._kafka_records()]
         except BatchRefused as error:
             raise self._unreadable(error) from None
 

@@ -31,7 +31,15 @@ RECORDED = Path(__file__).parents[1] / "reference" / "api.txt"
 # Members that only other parts of distlog use, by the class that defines them.
 INTERNAL = {
     "AdminMethods": {"schema_cache"},
-    "Batch": {"count_records", "decode_from", "from_offset", "is_gap", "of_several"},
+    "Batch": {
+        "count_records",
+        "decode_from",
+        "from_offset",
+        "is_gap",
+        "of_several",
+        "times_ms",
+        "within",
+    },
     "Changes": {"add", "end", "wait"},
     "Client": {"needs_group_thread"},
     "Confirmation": {"end", "outcome"},

@@ -49,6 +49,7 @@ from distlog.errors import ConfigurationInvalid, InvalidRequest, OffsetOutOfRang
 
 if TYPE_CHECKING:
     from distlog.client import Batch, Client, PartitionRange, Record
+    from distlog.client.transport.placement import TopicPart
 
 EXAMPLES = (
     "distlog consume --topic logs",
@@ -107,8 +108,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=until_time,
         metavar="TIME",
         help=(
-            "in each partition, stop before the first record of this time or later; the forms are "
-            "those of --from. With --follow, wait for new records until then"
+            "print only the records before this time, and none before a time in --from; the forms "
+            "are those of --from. With --follow, wait for new records until then"
         ),
     )
     parser.add_argument("--last", type=count, metavar="N", help="start with the last N records")
@@ -231,8 +232,9 @@ async def print_records(
         with group_warnings_printed():
             await consume_in_group(client, namespace, output, printer)
         return
+    since = time_of(namespace.start)
     if namespace.last is None:
-        start, end = await range_of(client, namespace)
+        start, end = await range_of(client, namespace, since)
     else:
         lines, start, end = await last_of(client, namespace, printer.lines_of)
         lines = lines[:remaining]
@@ -242,6 +244,7 @@ async def print_records(
             remaining -= len(lines)
         if remaining == 0 or end == start:
             return
+    select = selector(since, namespace.until)
     outage_timeout_s = namespace.timeout or (math.inf if namespace.follow else TIMEOUT_S)
     consumer = client.consume(
         namespace.topic,
@@ -253,7 +256,9 @@ async def print_records(
     async with consumer, aclosing(consumer.batches()) as batches:
         try:
             async for batch in batches:
-                lines = await printer.lines_of(batch, remaining)
+                lines = await printer.lines_of(select(batch), remaining)
+                if not lines:
+                    continue
                 output.write(b"\n".join(lines) + b"\n")
                 if namespace.follow:
                     output.flush()
@@ -276,8 +281,18 @@ Start = Mapping[int, int] | int | datetime | Literal["earliest"]
 End = Mapping[int, int] | datetime | None
 
 
-async def range_of(client: Client, namespace: argparse.Namespace) -> tuple[Start, End]:
-    """Return the start and the end of the records to print."""
+def selector(since: datetime | None, until: datetime | None) -> Callable[[Batch], Batch]:
+    """Return a function that leaves out the records whose times are not to be printed."""
+    from distlog.client.consuming.consumer import checked_ends, time_range
+
+    times_ms = time_range(*checked_ends(since, until))
+    return lambda batch: batch if times_ms is None else batch.within(times_ms)
+
+
+async def range_of(
+    client: Client, namespace: argparse.Namespace, since: datetime | None
+) -> tuple[Start, End]:
+    """Return the start and the end of the records to read.  `since` is a time in --from."""
     if namespace.follow and namespace.start.isdecimal():
         return int(namespace.start), namespace.until
     if namespace.follow and namespace.start == "start" and namespace.partition is None:
@@ -285,14 +300,14 @@ async def range_of(client: Client, namespace: argparse.Namespace) -> tuple[Start
         return "earliest", namespace.until
     topic = await chosen(client, namespace.topic, namespace.partition)
     partitions = topic.partitions
-    ends = {each.partition: await end_of(client, namespace, each) for each in partitions}
+    ends = await ends_of(client, topic, namespace.until)
     if namespace.start == "start":
         # Not the offsets themselves, because retention may move them meanwhile.
         starts: Start = "earliest"
     elif namespace.start == "end":
         starts = ends
-    elif (moment := time_of(namespace.start)) is not None:
-        starts = moment
+    elif since is not None:
+        starts = since
     else:
         require_one(topic, "--from")
         (only,) = partitions
@@ -312,7 +327,7 @@ async def last_of(
     """
     topic = await chosen(client, namespace.topic, namespace.partition)
     partitions = topic.partitions
-    ends = {each.partition: await end_of(client, namespace, each) for each in partitions}
+    ends = await ends_of(client, topic, namespace.until)
     found = await asyncio.gather(
         *(last_in(client, namespace, each, ends[each.partition], lines_of) for each in partitions)
     )
@@ -337,6 +352,7 @@ async def last_in(
     Offsets may have gaps, so this reads further and further back until it has enough records.
     """
     found: list[tuple[int, bytes]] = []
+    select = selector(None, namespace.until)
     step = namespace.last
     while len(found) < namespace.last and end > partition.start_offset:
         start = max(partition.start_offset, end - step)
@@ -345,7 +361,8 @@ async def last_in(
             namespace.topic, partition=partition.partition, start=start, end=end
         )
         async with consumer, aclosing(consumer.batches()) as batches:
-            async for batch in batches:
+            async for whole in batches:
+                batch = select(whole)
                 # Use each record's time, not the batch's, because compaction joins batches.
                 times = [record.timestamp_ms for record in batch.records()]
                 earlier += zip(times, await lines_of(batch), strict=True)
@@ -355,14 +372,14 @@ async def last_in(
     return found
 
 
-async def end_of(client: Client, namespace: argparse.Namespace, partition: PartitionRange) -> int:
-    """Return the present end of a partition, or the offset of --until if that comes first."""
-    if namespace.until is None:
-        return partition.stable_offset
-    position = await client.offset_for_time(
-        namespace.topic, namespace.until, partition=partition.partition
-    )
-    return min(position.offset, partition.stable_offset)
+async def ends_of(client: Client, topic: TopicPart, until: datetime | None) -> dict[int, int]:
+    """Return the present ends, or the offsets of --until if no late record can lie behind them."""
+    ends = {each.partition: each.stable_offset for each in topic.partitions}
+    if until is not None and topic.is_in_time_order:
+        for partition, end in ends.items():
+            position = await client.offset_for_time(topic.name, until, partition=partition)
+            ends[partition] = min(position.offset, end)
+    return ends
 
 
 def raw_values(values: list[bytes]) -> list[bytes]:

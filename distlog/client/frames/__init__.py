@@ -27,7 +27,8 @@ step only its column:
 Invariants
 - A record is exactly one row, which depends only on that record and the columns.
 - A field arrives exactly.  Otherwise it is null, `_error` names it, and `_value` has the whole
-  value.  Only a type that the user has chosen may round.
+  value.  Only a type that the user has chosen may round.  A scan whose columns come from a sample
+  raises instead of returning such a row.
 - A table is limited by its bytes and by its cells.
 - The offsets and the columns of a scan are fixed when the scan is created.  Each reader starts at
   the first row, because DuckDB opens three readers for one query.

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeGuard
 
 from distlog.base.task_group import map_concurrently
-from distlog.client.consuming.consumer import LATEST, AtTime, Bound
+from distlog.client.consuming.consumer import LATEST, AtTime, Bound, time_range
 from distlog.client.consuming.time_search import SEARCH_COUNT_MAX
 from distlog.client.transport.placement import TopicPart
 from distlog.client.values import PartitionRange
@@ -36,6 +36,32 @@ class Bounds:
     in_time_order: bool = False
     limit: int | None = None
 
+    @property
+    def earliest_ms(self) -> int | None:
+        """The earliest time of a row, if it has a limit."""
+        times = time_range(self.start, self.end)
+        if times is None or not isinstance(self.start, AtTime):
+            return self.since_ms
+        return times.start if self.since_ms is None else max(times.start, self.since_ms)
+
+    @property
+    def before_ms(self) -> int | None:
+        """The time before which all rows lie, if there is one."""
+        times = time_range(self.start, self.end)
+        if times is None:
+            return self.until_ms
+        return times.stop if self.until_ms is None else min(times.stop, self.until_ms)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the scan ends only because the topic does."""
+        return self.end in (None, LATEST) and self.until_ms is None
+
+    @property
+    def may_skip_rows(self) -> bool:
+        """Whether the scan may leave out rows before its ends that a later scan would need."""
+        return self.limit is not None or (self.before_ms is not None and not self.in_time_order)
+
     async def extents(
         self, topic: TopicPart, offset_for_time: Callable[[int, int], Awaitable[int]]
     ) -> list[Extent]:
@@ -47,6 +73,7 @@ class Bounds:
         """
         starts = self._offsets("start", self.start, topic)
         ends = self._offsets("end", self.end, topic)
+        before_ms = self.before_ms
 
         async def extent_of(each: PartitionRange) -> Extent:
             number = each.partition
@@ -56,13 +83,11 @@ class Bounds:
                 raise OffsetOutOfRange(start, each.start_offset, each.high_watermark)
             if isinstance(self.start, AtTime):
                 start = max(start, await offset_for_time(number, self.start.timestamp_ms))
-            if isinstance(self.end, AtTime):
-                end = min(end, await offset_for_time(number, self.end.timestamp_ms))
             if start < end and _is_searchable(self.since_ms):
                 first = await offset_for_time(number, self.since_ms)
                 start = min(end, max(start, first))
-            if self.in_time_order and _is_searchable(self.until_ms):
-                end = min(end, await offset_for_time(number, self.until_ms))
+            if before_ms is not None and (self.in_time_order or topic.is_in_time_order):
+                end = min(end, await offset_for_time(number, max(0, before_ms)))
             follows_trim = number not in starts and start == each.start_offset
             return Extent(number, start, max(start, end), follows_trim)
 

@@ -11,7 +11,14 @@ from typing import Any
 
 import pyarrow as pa
 
-from distlog.client.frames.column_types import OWN_COLUMNS, Fields, given_fields, mapped, readable
+from distlog.client.frames.column_types import (
+    OWN_COLUMNS,
+    Fields,
+    given_fields,
+    mapped,
+    noted_field,
+    readable,
+)
 from distlog.client.frames.columns import RAW
 from distlog.client.frames.decoding import FieldDecoder
 from distlog.client.frames.inference import inferred_fields
@@ -56,6 +63,8 @@ async def open_scan(
     """Determine the rows and the columns of a scan.  Call this in the source's event loop."""
     # The schema may come from an earlier scan, and then includes the scan's own columns.
     fields = None if schema is None else given_fields(schema, ignored=OWN_COLUMNS)
+    if fields is not None and isinstance(schema, pa.Schema):
+        fields = dict(noted_field(schema.field(name)) for name in fields)
     if latest_by_key:
         source = await source.latest_by_key()
     values = values_of(format, source)
@@ -77,11 +86,30 @@ async def open_scan(
                     continue
                 while len(raw):
                     count = decoder.fitting_count(raw, is_json=format == "json")
-                    yield await values.step(decoder, raw.slice(0, count))
+                    step = await values.step(decoder, raw.slice(0, count))
+                    yield step if schema is not None else partial(_complete, step, decoder)
                     raw = raw.slice(count)
 
     ends = {each.partition: each.end for each in source.extents}
-    return Scan(RAW if decoder is None else decoder.schema, ends, steps)
+    columns = RAW if decoder is None else decoder.schema
+    return Scan(columns, None if source.bounds.may_skip_rows else ends, steps)
+
+
+def _complete(step: Callable[[], pa.Table], decoder: FieldDecoder) -> pa.Table:
+    """Decode a table.  Raises InvalidRequest if the columns of the sample lose any value."""
+    table = step()
+    if table["_error"].null_count == len(table):
+        return table
+    failed = table.select(["_partition", "_offset", "_error"]).drop_null()
+    partition, offset, error = (column[0].as_py() for column in failed.columns)
+    problem = (
+        f"offset {offset} of partition {partition} does not fit the columns of the sample "
+        f"({error}): raise sample_count, or name the fields and their types in schema"
+    )
+    # A schema would drop an unknown field without an error.
+    if not decoder.has_unknown_field:
+        problem += ".  With schema=scan.schema, such rows have their reason in `_error`"
+    raise InvalidRequest("scan", problem)
 
 
 def _text_for_null(given: pa.DataType) -> pa.DataType:

@@ -7,6 +7,7 @@ Headers, the settings of an export and `schema=` spell a type by Arrow's name fo
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -195,6 +196,23 @@ def type_of(name: object, depth: int = 0) -> pa.DataType:
         f"{name!r:.100} is not a type, such as int64, string, decimal(10, 2) or timestamp[us, "
         "tz=UTC]"
     )
+
+
+def noted_field(column: pa.Field) -> tuple[str, pa.DataType]:
+    """Return the name and the portable type of the field in a scan's column.  Raises ValueError.
+
+    The metadata counts only as far as the program has not changed the column since the scan.
+    """
+    name = column.name
+    kind = portable(column.type)
+    with suppress(KeyError, ValueError, AttributeError, RecursionError):
+        ((field, type_name),) = json.loads((column.metadata or {})[FIELD_METADATA]).items()
+        noted = type_of(type_name)
+        if name.rstrip("_") == field.rstrip("_"):
+            name = field
+        if kind == in_arrow(noted):
+            kind = noted
+    return name, kind
 
 
 def is_column_name(name: object) -> bool:

@@ -49,6 +49,7 @@ FLOAT32 = struct.Struct("<f")
 # A decimal as `write_frame` writes it.  "007" and "1e3" would lose their spelling.
 PLAIN_DECIMAL = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?", re.ASCII)
 JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
+NO_COLUMN = "has no column"
 CALENDAR = (INSTANT, LOCAL, DATE)
 # The errors with which a converter refuses a value.
 REFUSALS = (ValueError, TypeError, ArithmeticError, RecursionError, pa.ArrowException)
@@ -122,7 +123,7 @@ def converted_struct(
             except REFUSALS:
                 problems.append(Problem((*path, name), _refusal(members[name].type, each)))
         elif not has_chosen_fields:
-            problems.append(Problem((*path, key_text(name)), "has no column: see `_value`"))
+            problems.append(Problem((*path, key_text(name)), NO_COLUMN))
     return found
 
 

@@ -29,6 +29,7 @@ from distlog.client.frames.column_types import (
 )
 from distlog.client.frames.columns import RAW
 from distlog.client.frames.conversion import (
+    NO_COLUMN,
     Member,
     Problem,
     Rules,
@@ -85,6 +86,8 @@ class FieldDecoder:
         self.names = dict(names or column_names(fields))
         # The fields that have had a value that did not fit.
         self.mismatched_names: set[str] = set()
+        # Whether a value has had a field without a column.
+        self.has_unknown_field = False
         self._chosen = frozenset(chosen)
         self._has_chosen_fields = has_chosen_fields
         self._type = in_arrow(pa.struct(fields))
@@ -191,6 +194,7 @@ class FieldDecoder:
             structs[row] = converted_struct(members, (), self._has_chosen_fields, found, problems)
             if problems:
                 errors[row] = error_text(problems)
+                self.has_unknown_field |= any(each.text == NO_COLUMN for each in problems)
                 self.mismatched_names.update(
                     self.fields.keys() & {each.path[0] for each in problems}
                 )

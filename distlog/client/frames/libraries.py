@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from distlog.client.frames.scan import Scan
 from distlog.errors import InvalidRequest
 
 # The types of Polars and DuckDB whose values change on their way to Arrow, with the reason.
@@ -49,6 +50,9 @@ PLAIN_CONTENTS = ("string", "bytes", "boolean", "integer", "floating", "decimal"
 
 def reader_of(frame: Any) -> pa.RecordBatchReader:
     """Return the rows of a frame.  Raises TypeError and InvalidRequest."""
+    if isinstance(frame, Scan):
+        # Arrow's C interface would turn the scan's errors into its own.
+        return pa.RecordBatchReader.from_batches(frame.schema, frame.batches())
     if not hasattr(frame, "__arrow_c_stream__"):
         hint = ": call its collect()" if hasattr(frame, "collect") else ""
         kind = type(frame).__name__

@@ -11,19 +11,26 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from distlog.client.batches import Received
+from distlog.client.batches import Received, Run
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
+from distlog.client.frames import SAMPLE_COUNT
 from distlog.client.frames.bounds import Bounds, Extent
 from distlog.client.frames.columns import RAW, TABLE_COUNT, TABLE_SIZE, TIME, TableBuilder
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.placement import describe_shard_part
 from distlog.client.transport.routing import Routing
 from distlog.errors import InvalidRequest
 from distlog.records.kafka.columns import Numbers
+from distlog.records.kafka.reading import is_compacted
 
 Tables = AsyncGenerator[pa.Table, None]
 # A large topic is sampled at both ends of this many partitions.
 # More would be costly, because a node sends ahead on each stream.
 SAMPLED_PARTITION_COUNT = 2
+# The most bytes of a sample of up to SAMPLE_COUNT rows.  A larger sample gets more in proportion.
 SAMPLE_SIZE_MAX = 8 * TABLE_SIZE
+# How often `latest_by_key` reads up to the present ends before it gives up.
+ROUND_COUNT_MAX = 10
 # If a key occurs in several partitions, its latest record is the greatest by these columns.
 RANK = ("time_ms", "has_value", "_partition")
 
@@ -40,6 +47,8 @@ class Source:
     chosen: dict[int, Numbers] | None = None
     # If the caller needs only about this many rows, the first table is not much larger.
     needed_count: int | None = None
+    # If given, it collects the partitions in which a read has met the gaps of compaction.
+    compacted: set[int] | None = None
 
     async def read(self, extent: Extent) -> Tables:
         """Yield the records of an extent with the schema RAW.
@@ -61,6 +70,10 @@ class Source:
                 assert isinstance(batch, Received), "the reader does not count partitions"
                 for table in filter(len, builder.add(batch)):
                     yield table
+                if self.compacted is not None:
+                    stored = batch.rows if isinstance(batch, Run) else (batch,)
+                    if any(is_compacted(each, extent.end) for each in stored):
+                        self.compacted.add(extent.partition)
         finally:
             reader.close()
         table = builder.take()
@@ -84,8 +97,8 @@ class Source:
 
     async def _selected(self, extent: Extent) -> Tables:
         """Yield the rows of an extent that lie within the time bounds and are in `chosen`."""
-        since_ms = self.bounds.since_ms
-        until_ms = self.bounds.until_ms
+        since_ms = self.bounds.earliest_ms
+        until_ms = self.bounds.before_ms
         chosen = None
         found_count = 0
         if self.chosen is not None:
@@ -123,8 +136,9 @@ class Source:
         """
         parts = self._sample_parts(count)
         found = [RAW.empty_table()]
+        size_max = SAMPLE_SIZE_MAX * max(count, SAMPLE_COUNT) // SAMPLE_COUNT
         for source, left_count in parts:
-            left_size = SAMPLE_SIZE_MAX // len(parts)
+            left_size = size_max // len(parts)
             async with aclosing(replace(source, needed_count=left_count).tables()) as tables:
                 async for table in tables:
                     with_values = table.filter(table["_value"].is_valid().combine_chunks())
@@ -163,14 +177,14 @@ class Source:
         """
         kept = [_keys(RAW.empty_table())]
         new_count = 0
-        for extent in self.extents:
-            async with aclosing(self._selected(extent)) as tables:
-                async for table in tables:
-                    kept.append(_last(_keys(table), "_partition", "_key"))
-                    new_count += len(kept[-1])
-                    if new_count > max(TABLE_COUNT, len(kept[0])):
-                        kept = [_last(pa.concat_tables(kept), "_partition", "_key")]
-                        new_count = 0
+        extents = {extent.partition: extent for extent in self.extents}
+        async with aclosing(self._tables_behind_compaction(extents)) as tables:
+            async for table in tables:
+                kept.append(_last(_keys(table), "_partition", "_key"))
+                new_count += len(kept[-1])
+                if new_count > max(TABLE_COUNT, len(kept[0])):
+                    kept = [_last(pa.concat_tables(kept), "_partition", "_key")]
+                    new_count = 0
         latest = _last(pa.concat_tables(kept), "_partition", "_key")
         if len(self.extents) > 1:
             latest = _last(latest.sort_by([(name, "ascending") for name in RANK]), "_key")
@@ -182,7 +196,45 @@ class Source:
         for extent in self.extents:
             first, end = np.searchsorted(partitions, [extent.partition, extent.partition + 1])
             chosen[extent.partition] = offsets[first:end]
-        return replace(self, chosen=chosen)
+        return replace(self, extents=list(extents.values()), chosen=chosen)
+
+    async def _tables_behind_compaction(self, extents: dict[int, Extent]) -> Tables:
+        """Yield the rows of `extents`, and extend those that compaction may have overtaken.
+
+        Compaction removes a key's record for the sake of a later one, which may lie behind the end.
+        """
+        unread = list(extents.values())
+        for _ in range(ROUND_COUNT_MAX):
+            compacted: set[int] = set()
+            source = replace(self, compacted=compacted)
+            for extent in unread:
+                async with aclosing(source._selected(extent)) as tables:
+                    async for table in tables:
+                        yield table
+            ends = await self._present_ends(compacted) if self.bounds.is_open else {}
+            unread = [
+                Extent(partition, extents[partition].end, end)
+                for partition, end in ends.items()
+                if end > extents[partition].end
+            ]
+            if not unread:
+                return
+            for extent in unread:
+                extents[extent.partition] = extents[extent.partition]._replace(end=extent.end)
+        raise InvalidRequest("latest_by_key", "compaction keeps overtaking the scan: scan again")
+
+    async def _present_ends(self, partitions: set[int]) -> dict[int, int]:
+        """Return the ends of these partitions; none unless the topic is compacted."""
+        ends: dict[int, int] = {}
+        for partition in partitions:
+            if partition not in ends:
+                deadline = Deadline(self.settings.timeout_s)
+                topic = self.settings.topic
+                part = await describe_shard_part(self.routing, topic, partition, deadline)
+                if not part.is_compacted:
+                    return {}
+                ends |= {each.partition: each.stable_offset for each in part.partitions}
+        return {partition: ends[partition] for partition in sorted(partitions)}
 
 
 def _within(offsets: Numbers, start: int, end: int) -> Numbers:

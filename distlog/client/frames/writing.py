@@ -31,10 +31,9 @@ from distlog.client.frames.column_types import (
     JSON_TEXT,
     OWN_COLUMNS,
     TYPES_HEADER,
-    in_arrow,
     name_of,
+    noted_field,
     portable,
-    type_of,
 )
 from distlog.client.frames.columns import HEADERS, TABLE_SIZE
 from distlog.client.frames.typed_values import key_text, unit_ns
@@ -188,20 +187,15 @@ def _only_rows(batch: pa.RecordBatch, rows: list[int]) -> pa.RecordBatch:
 def _as_fields(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Restore the original field names and JSON types of a scan's columns, from their metadata."""
     for number, column in enumerate(batch.schema):
-        noted = (column.metadata or {}).get(FIELD_METADATA)
-        if noted is None:
+        if FIELD_METADATA not in (column.metadata or {}):
             continue
-        # The program may have changed the column since the scan.
-        with suppress(ValueError, AttributeError, RecursionError, pa.ArrowException):
-            ((name, type_name),) = json.loads(noted).items()
-            given = type_of(type_name)
-            is_renamed = column.name.rstrip("_") != name.rstrip("_")
-            if is_renamed or name in batch.schema.names:
-                name = column.name
+        with suppress(ValueError, pa.ArrowException):
+            name, kind = noted_field(column)
             array = batch.column(number)
-            if portable(array.type) == in_arrow(given):
-                array = array.cast(given)
-            batch = batch.set_column(number, name, array)
+            if kind != portable(array.type):
+                array = array.cast(kind)
+            is_taken = name in batch.schema.names
+            batch = batch.set_column(number, column.name if is_taken else name, array)
     return batch
 
 

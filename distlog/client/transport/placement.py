@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -215,11 +215,21 @@ class TopicPart(NamedTuple):
     # The number of partitions of the whole topic.
     partition_count: int
     partitions: Sequence[PartitionRange]
+    configs: Mapping[str, str]
 
     @classmethod
     def whole(cls, topic: TopicRange) -> TopicPart:
         partitions = topic.partitions
-        return cls(topic.name, topic.topic_id, len(partitions), partitions)
+        return cls(topic.name, topic.topic_id, len(partitions), partitions, topic.configs)
+
+    @property
+    def is_compacted(self) -> bool:
+        return "compact" in self.configs.get("cleanup.policy", "")
+
+    @property
+    def is_in_time_order(self) -> bool:
+        """Whether the times of a partition's records never decrease."""
+        return self.configs.get("message.timestamp.type") == "LogAppendTime"
 
 
 async def describe_partition(
@@ -229,6 +239,15 @@ async def describe_partition(
 
     Raises TopicNotFound and PartitionNotFound.
     """
+    found = await describe_shard_part(routing, topic, partition, deadline, prefer)
+    own = tuple(each for each in found.partitions if each.partition == partition)
+    return found._replace(partitions=own)
+
+
+async def describe_shard_part(
+    routing: Routing, topic: str, partition: int, deadline: Deadline, prefer: str = ""
+) -> TopicPart:
+    """Like `describe_partition`, but return all of the topic's partitions on that shard."""
     topic = topic or DEFAULT_TOPIC
     request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
 
@@ -236,10 +255,9 @@ async def describe_partition(
         response = await node.cluster.DescribeTopic(request, timeout=timeout_s)
         placement = response.placement
         own = tuple(map(partition_range_of, placement.own))
-        found = TopicPart(topic, placement.topic_id, len(placement.shards), own)
-        for each in found.partitions:
-            if each.partition == partition:
-                return found._replace(partitions=(each,))
+        if any(each.partition == partition for each in own):
+            configs = dict(placement.configs)
+            return TopicPart(topic, placement.topic_id, len(placement.shards), own, configs)
         if partition >= len(placement.shards):
             raise PartitionNotFound(topic, partition)
         owner = placement.shards[partition]

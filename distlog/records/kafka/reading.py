@@ -226,6 +226,17 @@ def has_gaps(stored: StoredRecords) -> bool:
     )
 
 
+def is_compacted(stored: StoredRecords, end_offset: int) -> bool:
+    """Tell whether a Kafka batch before `end_offset` has a gap, other than aborted records."""
+    if stored.attributes & ATTRIBUTE_KAFKA:
+        for first, end, start, _ in kafka_batches(stored):
+            header = HEADER.unpack_from(stored.frames, start)
+            is_sparse = header[RECORD_COUNT] < end - first and not header[ATTRIBUTES] & CONTROL
+            if is_sparse and first < end_offset:
+                return True
+    return False
+
+
 def is_gap(stored: StoredRecords, offsets: range) -> bool:
     """Tell whether none of `offsets`, which are in `stored`, has a record.
 

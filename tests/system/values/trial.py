@@ -85,6 +85,8 @@ class Trial:
         try:
             found = way_out(self._topic)
         except (Refused, DistlogError) as error:
+            if way_out is ways.scan and self._names_a_change(str(error)):
+                return
             if way_out is not ways.export_files or not self._names_a_change(str(error)):
                 self._faults.append(f"{name} fails: {error}")
                 return

@@ -1007,16 +1007,25 @@ class WatchTopicResponse(_message.Message):
     def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ...) -> None: ...
 
 class TopicPlacement(_message.Message):
-    __slots__ = ("topic_id", "shards", "own", "record_size_max")
+    __slots__ = ("topic_id", "shards", "own", "record_size_max", "configs")
+    class ConfigsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     OWN_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    CONFIGS_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     shards: _containers.RepeatedScalarFieldContainer[int]
     own: _containers.RepeatedCompositeFieldContainer[PartitionStatus]
     record_size_max: int
-    def __init__(self, topic_id: _Optional[int] = ..., shards: _Optional[_Iterable[int]] = ..., own: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    configs: _containers.ScalarMap[str, str]
+    def __init__(self, topic_id: _Optional[int] = ..., shards: _Optional[_Iterable[int]] = ..., own: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ListTopicsRequest(_message.Message):
     __slots__ = ("partial",)

@@ -82,6 +82,7 @@ def test_frames_of_two_types_share_a_column(log):
     assert column(log, topic, format="json") == [b"\xff", b"Anna"]
 
 
+@pytest.mark.usefixtures("rows_with_errors")
 def test_value_beyond_the_sample_is_read_in_its_own_type(log):
     import pyarrow as pa
 
@@ -114,6 +115,7 @@ def test_chosen_type_rounds_and_gives_a_unit(log):
     assert found == [0.10000000149011612, timedelta(seconds=5), b"a", NOON.replace(tzinfo=None)]
 
 
+@pytest.mark.usefixtures("rows_with_errors")
 def test_long_fraction_is_not_rounded(log):
     floats = [b'{"x":0.10000000000000001}', b'{"x":0.10000000000000000555}']
     assert column(log, topic_with(log, floats), format="json") == [0.1, 0.1]
@@ -131,6 +133,7 @@ def test_large_amount_keeps_its_last_digit(log, amount):
 
 
 @pytest.mark.parametrize("amount", [b"99999999999999.99", b"-9.999999999999999e13"])
+@pytest.mark.usefixtures("rows_with_errors")
 def test_large_amount_beyond_the_sample_is_an_error(log, amount):
     topic = topic_with(log, [b'{"x":0.5}', b'{"x":%b}' % amount, b'{"x":99999999999999.98}'])
     table = log.scan(topic, format="json", sample_count=1).to_arrow()
@@ -168,6 +171,7 @@ def test_quick_search_sees_across_the_border_of_parts(monkeypatch):
 
 
 @pytest.mark.parametrize("stated", ["double", "int64"])
+@pytest.mark.usefixtures("rows_with_errors")
 def test_nan_in_a_struct_leaves_its_neighbours_alone(log, stated):
     topic = topic_with(log, [])
     headers = [("distlog-types", json.dumps({"x": {"a": stated}}).encode())]
@@ -189,6 +193,7 @@ def test_header_with_an_impossible_scale_is_ignored(log):
     assert column(log, topic, format="json") == ["1.5", "1e-60"]
 
 
+@pytest.mark.usefixtures("rows_with_errors")
 def test_type_mismatch_costs_its_field(log):
     good = b'{"a":1,"o":{"b":2,"c":3},"l":[4]}'
     bad = b'{"a":"x","o":{"b":2,"c":"y"},"l":[4,"z"]}'
@@ -348,6 +353,7 @@ def test_avro_time_beyond_python_keeps_its_unit(log):
     assert table["day"].to_pylist() == [date(1970, 1, 2)] * 2
 
 
+@pytest.mark.usefixtures("rows_with_errors")
 def test_protobuf_times_fit_their_column(log):
     event = "message Event { google.protobuf.Timestamp x = 1; }"
     far = "0001-01-01T00:00:00Z"

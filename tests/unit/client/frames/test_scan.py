@@ -31,9 +31,10 @@ from distlog.errors import (
 )
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from tests.support.frames import frame_of_every_type, row_of, topic_with
-from tests.support.gaps import numbered_block
+from tests.support.gaps import control_batch, numbered_block, sparse_batch
 from tests.support.grpc_server import Serving, serve
 from tests.support.record_batches import ENCODERS, InputRecord, encoded
+from tests.support.running import run_by
 
 DAY_MS = 86_400_000
 FIRST_MS = 1_700_000_000_000
@@ -95,7 +96,7 @@ def test_libraries_read_a_scan_again_and_again(log: SyncClient) -> None:
     import polars as pl
 
     values = [b'{"name":"%c","price":%d}' % (b"ab"[each % 2], 2**60 + each) for each in range(100)]
-    orders = log.scan(topic := topic_with(log, [*values, b"bad"], 3), format="json")
+    orders = log.scan(topic := topic_with(log, [*values, b"{}"], 3), format="json")
     log.produce(topic, b'{"name":"later"}')
     found = duckdb.sql("select name, count(*) from orders group by name order by name").fetchall()
     assert found == [("a", 50), ("b", 50), (None, 1)]
@@ -155,6 +156,110 @@ def test_latest_by_key_equals_the_table(log: SyncClient, monkeypatch: pytest.Mon
         assert sorted((row["_key"], row["_value"]) for row in rows) == sorted(table.items())
 
 
+def compacted_block(**values: bytes) -> Block:
+    """Return these records by key, behind one that compaction has removed."""
+    records = {at: (key.encode(), values[key]) for at, key in enumerate(values, 1)}
+    return Block.from_kafka(sparse_batch(records, len(records) + 1))
+
+
+async def latest_during_writes(
+    server: Serving, blocks: Iterator[Block], policy: str = "compact", **bounds: Any
+) -> tuple[dict[bytes, bytes], dict[int, int]]:
+    """Scan a topic that gets its next block whenever the scan begins to read."""
+    from distlog.client.frames.reading import Source
+
+    read = Source.read
+    loop = asyncio.get_running_loop()
+
+    async def read_after_a_write(source: Source, extent: Any) -> Any:
+        if source.chosen is None and (block := next(blocks, None)):
+            write = asyncio.run_coroutine_threadsafe(server.node.append_block(block, "t"), loop)
+            await asyncio.wrap_future(write)
+        async for table in read(source, extent):
+            yield table
+
+    async with Client(f"127.0.0.1:{server.port}") as client:
+        await client.create_topic("t", cleanup_policy=policy)
+        await server.node.append_block(next(blocks), "t")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Source, "read", read_after_a_write)
+            scan = await client.scan("t", latest_by_key=True, **bounds)
+        rows = [row async for batch in scan for row in batch.to_pylist()]
+        return {row["_key"]: row["_value"] for row in rows}, scan.ends
+
+
+WHOLE = Block.from_kafka(sparse_batch({0: (b"c", b"3")}, 1))
+
+
+@run_by(serve)
+async def test_latest_by_key_reads_on_behind_compaction(server: Serving) -> None:
+    blocks = iter([compacted_block(a=b"1"), compacted_block(b=b"2"), WHOLE, WHOLE])
+    found = await latest_during_writes(server, blocks)
+    assert found == ({b"a": b"1", b"b": b"2", b"c": b"3"}, {0: 5})
+
+
+@pytest.mark.parametrize("reason", ["aborted", "end", "policy"])
+@run_by(serve)
+async def test_latest_by_key_keeps_its_end(server: Serving, *, reason: str) -> None:
+    is_aborted = reason == "aborted"
+    first = Block.from_kafka(control_batch(2)) if is_aborted else compacted_block(c=b"3")
+    policy = "delete" if reason == "policy" else "compact"
+    end = 2 if reason == "end" else None
+    blocks = iter([first, compacted_block(b=b"2")])
+    found = await latest_during_writes(server, blocks, policy, end=end)
+    assert found == ({} if is_aborted else {b"c": b"3"}, {0: 2})
+
+
+@run_by(serve)
+async def test_latest_by_key_gives_up_after_ten_rounds(server: Serving) -> None:
+    with pytest.raises(InvalidRequest, match="keeps overtaking"):
+        await latest_during_writes(server, iter([compacted_block(a=b"1")] * 12))
+
+
+def test_value_outside_the_sample_raises(log: SyncClient) -> None:
+    usual = [b'{"_key":1,"any":{},"price":10}'] * 20
+    topic = topic_with(log, [*usual, b'{"price":9.5}', *usual])
+    scan = log.scan(topic, format="json", sample_count=8)
+    with pytest.raises(InvalidRequest, match=r"offset 20 of .* 'price' .* schema=scan\.schema"):
+        scan.to_arrow()
+    with pytest.raises(InvalidRequest, match="'price'"):
+        log.write_frame(topic_with(log, []), scan)
+    table = log.scan(topic, format="json", schema=scan.schema).to_arrow()
+    assert table.schema == scan.schema
+    assert table["_error"].null_count == 40
+    assert [table[name][0].as_py() for name in ("_key_", "any")] == [1, "{}"]
+    assert log.scan(topic, format="json").to_arrow()["price"][20].as_py() == 9.5
+
+
+@pytest.mark.parametrize("odd", [b'{"o":{"new":1}}', b'{"o":{"n":0.5},"new":1}'])
+def test_unknown_field_gets_no_advice_that_drops_it(log: SyncClient, odd: bytes) -> None:
+    usual = [b'{"o":{"n":1}}'] * 20
+    scan = log.scan(topic_with(log, [*usual, odd, *usual]), format="json", sample_count=8)
+    with pytest.raises(InvalidRequest, match=r"new'.*sample_count") as raised:
+        scan.to_arrow()
+    assert "scan.schema" not in str(raised.value)
+
+
+def test_larger_sample_may_have_more_bytes(
+    log: SyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("distlog.client.frames.reading.SAMPLE_SIZE_MAX", 1)
+    topic = topic_with(log, [b'{"n":1}'] * 2)
+    log.add_partitions(topic, partition_count=2)
+    log.produce(topic, b'{"new":1}', partition=1)
+    assert "new" not in log.scan(topic, format="json").schema.names
+    assert "new" in log.scan(topic, format="json", sample_count=10**8).schema.names
+
+
+def test_scan_that_skips_rows_has_no_ends(log: SyncClient) -> None:
+    topic = topic_with(log, [b"1", b"2"])
+    for bounds in {"limit": 1}, {"until": FIRST_MS}, {"end": date(2020, 1, 1)}:
+        with pytest.raises(InvalidRequest, match="ends"):
+            _ = log.scan(topic, **bounds).ends
+    assert log.scan(topic, end=1).ends == {0: 1}
+    assert log.scan(topic, until=FIRST_MS, in_time_order=True).ends == {0: 0}
+
+
 BAD_VALUES = [
     *(
         b"",
@@ -179,6 +284,7 @@ BAD_VALUES = [
 ]
 
 
+@pytest.mark.usefixtures("rows_with_errors")
 def test_bad_value_does_not_move_its_neighbours(
     log: SyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -302,7 +408,8 @@ def test_frames_of_libraries_are_written(log: SyncClient) -> None:
 @pytest.mark.parametrize("format", ["raw", "json"])
 def test_written_scan_is_a_copy(log: SyncClient, format: Any) -> None:
     topics = topic_with(log, [b'{"n":1}', None, b"bad", b"{}", b""]), topic_with(log, [])
-    log.write_frame(topics[1], log.scan(topics[0], format=format))
+    schema = {"n": "int64"} if format == "json" else None
+    log.write_frame(topics[1], log.scan(topics[0], format=format, schema=schema))
     original, copy = (
         [(*each, each.is_null) for each in log.consume(name, end="latest")] for name in topics
     )
@@ -399,7 +506,10 @@ def test_avro_comes_back_in_all_versions(log: SyncClient) -> None:
     }
     log.register_schema(f"{topic}-value", json.dumps(newer), schema_type="AVRO")
     log.write_frame(topic, pa.table({"id": [1], "note": ["new"]}), format="registry")
-    found = log.scan(topic, format="registry").to_arrow()
+    scan = log.scan(topic, format="registry")
+    with pytest.raises(InvalidRequest, match="names no registered schema"):
+        scan.to_arrow()
+    found = log.scan(topic, format="registry", schema=scan.schema).to_arrow()
     assert found.select(frame.column_names).slice(3, 2).equals(frame)
     assert found["note"].to_pylist() == [None] * 5 + ["new"]
     assert [each is None for each in found["_error"].to_pylist()] == [False, False] + [True] * 4

@@ -105,15 +105,22 @@ def parent_keeps_its_objects(topic):
     transaction.produce(topic, b"never")
     embedded = distlog.open(os.environ["LOG_DIRECTORY"], durability="os")
     embedded.produce(b"a")
+    table = log.table(topic)
+    with log.table(topic) as closed_table:
+        pass
     producer.produce(b"held")
 
     def use():
+        refuse(table.snapshot, lambda: b"k" in table, lambda: table.get(b"k"), lambda: len(table))
+        assert b"k" not in closed_table
         refuse(*(each.__next__ for each in (*readers, jobs)), readers[1].commit, job.accept)
         refuse(producer.flush, lambda: producer.produce(b"never"), lambda: embedded.produce(b"b"))
         refuse(lambda: transaction.__exit__(None, None, None))
         log.close()
+        refuse(table.snapshot)
 
     in_child(use)
+    in_child(lambda: refuse(table.snapshot), fork_unnoticed)
     in_child(lambda: refuse(lambda: producer.produce(b"never")), fork_unnoticed)
     group = log.describe_group(topic)
     assert (len(group.members), group.partitions[0].offset or 0) == (1, 0)
