@@ -11,7 +11,7 @@ from typing import Any
 
 from distlog.base.runtime import Worker
 from distlog.cluster.queues.capacity import Capacity
-from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic
+from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic, await_changes
 from distlog.cluster.queues.dead_letter_targets import DeadLetterTargets
 from distlog.cluster.queues.disk_cache import DiskCache
 from distlog.cluster.queues.dispatch import Member
@@ -34,6 +34,7 @@ from distlog.errors import GroupMemberUnknown, InvalidRequest, Overloaded
 from distlog.state.commands import ConfigureQueue
 from distlog.state.queues.copies import FOLLOWS_MIRROR
 from distlog.state.queues.rows import Status
+from distlog.state.queues.settings import STORED_DEFAULTS
 from distlog.state.topics import Partition, Topic
 
 # The limit for all queues together.
@@ -150,7 +151,7 @@ class QueueCoordinator:
             if not (admitted and all(admitted)):
                 raise GroupMemberUnknown(name[:ID_LENGTH_MAX], member_id)
         elif name not in self._attachment.state.queues.by_name:
-            await self._writes.execute(lambda: ConfigureQueue(name))
+            await self._create(name)
         await self.start(name, topics, check_new_topic)
         queue = self.queue(name)
         if session_s is None:
@@ -176,6 +177,12 @@ class QueueCoordinator:
         member.check_new_topic = check_new_topic
         queue.wakeups.wake(member)
         return member
+
+    async def _create(self, name: str) -> None:
+        # The defaults must not replace the settings of a creation that is in flight.
+        await await_changes(self._writes, name)
+        if name not in self._attachment.state.queues.by_name:
+            await self._writes.execute(lambda: ConfigureQueue(name, tuple(STORED_DEFAULTS.items())))
 
     async def start(self, name: str, topics: Iterable[str], check: CheckNewTopic) -> None:
         """Prepare a queue for a worker: store its cursors, and end a mirror's control of it."""

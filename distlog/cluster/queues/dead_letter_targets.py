@@ -49,6 +49,12 @@ class DeadLetterTargets:
         # Otherwise the topic could grow on the shard that it has just left.
         if refused := check_stayed(state, [source.partition_id]):
             raise refused
+        if not name:
+            problem = (
+                f"the queue has no topic for them: create one with {TAKES_DEAD_LETTERS}=true, and "
+                f"name it in the queue's setting {DEAD_LETTER_TOPIC}"
+            )
+            raise InvalidRequest("dead letters", problem, cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE)
         topic = self._attachment.topic(name)
         check_dead_letter_topic(topic)
         if topic is source.topic:

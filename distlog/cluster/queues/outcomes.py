@@ -35,6 +35,8 @@ class Action(Enum):
     RETRY = auto()
     # Make the record a dead letter.
     REJECT = auto()
+    # REJECT, but without a dead-letter topic the record is finished, as in Kafka's share groups.
+    DISCARD = auto()
     # Restart the timeout of the record's lock.
     RENEW = auto()
     # The member has not begun the record, so the delivery does not count.
@@ -190,7 +192,8 @@ class Outcomes:
             if 0 < failed_count <= old.delivery_count:
                 # The member has missed the confirmation of this outcome, and has resumed the lock.
                 count = old.delivery_count
-            has_failed = action is Action.REJECT or count >= queue.settings.delivery_count_max
+            is_rejected = action in (Action.REJECT, Action.DISCARD)
+            has_failed = is_rejected or count >= queue.settings.delivery_count_max
             if delay_ms and not has_failed:
                 left_ms = _retention_left_ms(dispatcher.partition, offset, now_ms)
                 if left_ms <= delay_ms and queue.settings.dead_letter_topic:
@@ -202,10 +205,11 @@ class Outcomes:
                     self._settling.report_early_retry(dispatcher)
             due_ms = now_ms + delay_ms if delay_ms else 0
             row = Row(offset, offset + 1, due_ms, count, old.lost_count)
-            if has_failed and not queue.settings.dead_letter_topic:
+            may_discard = queue.settings.discards or action is Action.DISCARD
+            if has_failed and may_discard and not queue.settings.dead_letter_topic:
                 rows.setdefault(dispatcher, []).append(self._settling.discard(dispatcher, row))
             elif has_failed:
-                reason = reason or (REJECTED if action is Action.REJECT else EXHAUSTED)
+                reason = reason or (REJECTED if is_rejected else EXHAUSTED)
                 pending.append(self._settling.fail(dispatcher, queue.settings, row, reason))
             else:
                 counts["retried"] += 1

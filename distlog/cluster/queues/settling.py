@@ -242,7 +242,7 @@ class Settling:
             is_final: If the dead letter cannot be written, the record waits for it.  Otherwise the
                 record then stays as it was, and the future has the error.
         """
-        if not settings.dead_letter_topic:
+        if settings.discards:
             (stored,) = self.store(dispatcher, [self.discard(dispatcher, row)])
             return stored
         dispatcher.settling[row.first] += 1

@@ -423,8 +423,8 @@ CHAPTERS = (
             _counter(
                 "queue_events",
                 "Jobs that this node has seen as the leader: `delivered`, `accepted`, `retried`, "
-                "`lock_lost`, `dead_letter`, `dead_letter_failed`, `discarded` for lack of a "
-                "dead-letter topic, `cancelled`, or `lost` to retention or compaction.",
+                "`lock_lost`, `dead_letter`, `dead_letter_failed`, `discarded` on request, "
+                "`cancelled`, or `lost` to retention or compaction.",
                 "event",
             ),
         ),

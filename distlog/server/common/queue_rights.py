@@ -28,7 +28,8 @@ async def check_dead_letters(
         await admin.await_changes(name)
         present = admin.configs(name) or {}
         topics = admin.topics(name)
-        if topics == checked or not any(configs[each] or present.get(each) for each in named):
+        has_effect = DEAD_LETTER_TOPIC in present or any(configs[each] for each in named)
+        if topics == checked or not has_effect:
             return
         await check_hidden(access, Operation.READ_RECORDS, topics)
         if configs.get(DEAD_LETTER_TOPIC) in topics:

@@ -9,22 +9,27 @@ A queue has one set of settings for all its topics.  If a worker's settings diff
 By default, workers of different topics name different dead-letter topics.  That difference alone is
 no reason for a refusal.
 
+A worker that names the dead-letter topic "" lets its queue discard failed jobs.  Nothing else does:
+programs copy whole settings, so "" in an administrator's call only removes the topic.
+
 A worker can make a queue ordered, but never unordered.  If it asks for an order that the queue does
 not get, it is refused.  A worker can neither pause nor resume its queue.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 
 from distlog.base.queue_pause import PAUSED
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.security.operations import Operation
+from distlog.server.common.default_dead_letters import provide_dead_letters
 from distlog.server.common.gate import Access
 from distlog.server.common.queue_rights import check_hidden
-from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, ORDERED, parse_settings
+from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, ORDERED, START, parse_settings
 
 logger = logging.getLogger("distlog.consensus.queues")
 
@@ -67,8 +72,26 @@ async def offer_configs(
     if dead_letters := configs.get(DEAD_LETTER_TOPIC):
         # Raises TopicNotFound.
         log.reads.partition_count(dead_letters)
+    if admin.configs(name) is None:
+        # With Kafka's default, the queue would skip the jobs that are already waiting.
+        configs = {**configs, START: configs.get(START) or "earliest"}
     if not has_others:
         await admin.configure(name, configs, topics)
+
+
+async def choose_dead_letters(
+    log: ReplicatedLog, access: Access, name: str, topics: Sequence[str], configs: Mapping[str, str]
+) -> None:
+    """After a join: give the queue the default dead-letter topic, or let it discard.
+
+    A rejoin counts too, because the leaders of older releases have stored neither.
+    """
+    if DEAD_LETTER_TOPIC not in configs:
+        await provide_dead_letters(log, access, name, topics)
+    elif not configs[DEAD_LETTER_TOPIC] and set(log.queue_admin.topics(name)) <= set(topics):
+        # After a refusal, as on a full disk, the queue keeps its failed jobs until the next join.
+        with contextlib.suppress(DistlogError):
+            await log.queue_admin.let_discard(name)
 
 
 def warn_of_conflicts(

@@ -26,6 +26,14 @@ START = "share.auto.offset.reset"
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 COPIES_RECORDS = "errors.deadletterqueue.copy.record.enable"
 ORDERED = "distlog.order.enable"
+ISOLATION = "share.isolation.level"
+HAS_DELAYS = "distlog.delays.enable"
+# A queue has this setting if a worker has asked for no dead-letter topic.  Clients can neither list
+# nor set it, and older releases ignore it.
+DISCARDS = "distlog.discard.enable"
+# A new queue stores these values, and so does a change that restores their default.  Stored queues
+# that lack them keep the values in `CONFIGS`, as on older nodes.
+STORED_DEFAULTS = {ISOLATION: "read_committed", HAS_DELAYS: "true", COPIES_RECORDS: "true"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +50,7 @@ class QueueSettings:
     may_renew: bool
     session_ms: int
     heartbeat_ms: int
-    # If this is "", a record that has failed for good is only counted.
+    # While this is "", a record that has failed for good stays unfinished, unless it `discards`.
     dead_letter_topic: str
     # Whether a dead letter has the key and the value of its record.
     copies_records: bool
@@ -55,6 +63,8 @@ class QueueSettings:
     is_ordered: bool = False
     # Whether the queue hands out no records.
     is_paused: bool = False
+    # Whether a record that has failed for good is only counted.  Older shards omit it.
+    discards: bool = False
 
 
 def _number(low: int, high: int) -> Callable[[str], int]:
@@ -107,7 +117,7 @@ _flag = _either("false", "true")
 _isolation = _either("read_uncommitted", "read_committed")
 CONFIGS = {
     START: Config("start_age_ms", "latest", _start),
-    "share.isolation.level": Config("reads_committed", "read_uncommitted", _isolation),
+    ISOLATION: Config("reads_committed", "read_uncommitted", _isolation),
     "share.record.lock.duration.ms": Config("lock_ms", "30000", _number(1000, 43_200_000)),
     "share.delivery.count.limit": Config("delivery_count_max", "5", _number(1, 1000)),
     "share.partition.max.record.locks": Config("lock_count_max", "2000", _number(1, 10_000)),
@@ -116,7 +126,7 @@ CONFIGS = {
     "share.heartbeat.interval.ms": Config("heartbeat_ms", "5000", _number(100, 600_000)),
     DEAD_LETTER_TOPIC: Config("dead_letter_topic", "", _topic),
     COPIES_RECORDS: Config("copies_records", "false", _flag),
-    "distlog.delays.enable": Config("has_delays", "false", _flag),
+    HAS_DELAYS: Config("has_delays", "false", _flag),
     "distlog.resume.enable": Config("resumes", "false", _flag),
     ORDERED: Config("is_ordered", "false", _flag),
     PAUSED: Config("is_paused", "false", _flag),
@@ -140,4 +150,5 @@ def parse_settings(configs: Mapping[str, str]) -> QueueSettings:
             values[config.field] = config.parse(configs.get(name, config.default))
         except ValueError as error:
             raise InvalidRequest(name, str(error)) from None
-    return QueueSettings(**values)
+    discards = DISCARDS in configs and not values["dead_letter_topic"]
+    return QueueSettings(**values, discards=discards)

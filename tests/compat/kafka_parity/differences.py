@@ -267,6 +267,11 @@ INTENDED = (
         },
     ),
     Difference(
+        "A new share group reads only committed records, and copies records to its dead letters",
+        "it would run aborted jobs, and could not send its dead letters back",
+        {"share_configs": r"configs\[(share\.isolation\.level|errors\.deadletterqueue\.copy)"},
+    ),
+    Difference(
         "Groups have fewer settings, with wider ranges. The first setting of a share group creates "
         "it, and a dead-letter topic that exists must take dead letters",
         "see [their settings](../use/kafka-consumers.md#share-groups)",

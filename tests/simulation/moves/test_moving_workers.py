@@ -142,7 +142,7 @@ async def test_share_consumer_sees_a_new_leader(shards):
     sessions = [await Worker(await node_of(each, each.names[0])).join() for each in shards]
     assert await sessions[0].fetch() == {0: 1}
     for offset, (source, target) in enumerate([(0, 1), (1, 0)]):
-        await moving.start(shards, "t", to=target)
+        await moving.start(shards, "t", "t.dead", to=target)
         await moving.pause_jobs(shards)
         await put(shards[source], b"b", topic="t")
         assert await sessions[source].fetch((offset, offset, ACCEPT)) == {}

@@ -153,6 +153,7 @@ async def test_finished_job_leaves_no_error(cluster, *, action, dead_letters):
     log = await with_topic(cluster)
     await log.admin.create_topic("dead", SegmentLimits(), settings=TAKES_DEAD)
     await log.queue_admin.configure("q", {"errors.deadletterqueue.topic.name": dead_letters})
+    await log.queue_admin.let_discard("q")
     await put(log, "a")
     member = await join(log)
     await settle(log, member, await take(log, member), Action.RETRY, reason="secret")

@@ -124,6 +124,7 @@ async def test_problem_ends_with_the_last_failed_job(cluster):
     await asyncio.sleep(12)
     assert log.queue_admin.describe("q").problem
     await log.queue_admin.configure("q", {"errors.deadletterqueue.topic.name": ""})
+    await log.queue_admin.let_discard("q")
     assert await work(log, "q", Action.ACCEPT) == []
     await asyncio.sleep(12)
     assert not log.queue_admin.describe("q").problem

@@ -2905,8 +2905,8 @@ class Groups:
 class QueuesStub:
     """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
     The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
-    again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
-    it has one.
+    again. A job that has failed for good becomes a dead letter. While the queue has no dead-letter
+    topic, such a job stays unfinished.
 
     Send these calls to the leader. Calls about a queue that does not exist fail with
     QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
@@ -2983,8 +2983,8 @@ class QueuesStub:
 class QueuesServicer:
     """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
     The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
-    again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
-    it has one.
+    again. A job that has failed for good becomes a dead letter. While the queue has no dead-letter
+    topic, such a job stays unfinished.
 
     Send these calls to the leader. Calls about a queue that does not exist fail with
     QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
@@ -3168,8 +3168,8 @@ def add_QueuesServicer_to_server(servicer, server):
 class Queues:
     """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
     The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
-    again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
-    it has one.
+    again. A job that has failed for good becomes a dead letter. While the queue has no dead-letter
+    topic, such a job stays unfinished.
 
     Send these calls to the leader. Calls about a queue that does not exist fail with
     QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.

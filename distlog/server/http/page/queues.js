@@ -134,7 +134,7 @@ function totals(queue) {
   const deadLetters = queue.configs[DEAD_LETTER_TOPIC];
   return stats({
     ...Object.fromEntries(Object.entries(countsOf(queue)).map(([title, cell]) => [title.slice(1), cell(queue)])),
-    "Dead letters": deadLetters ? topicLink(deadLetters, count(queue.dead_count)) : "discarded",
+    "Dead letters": deadLetters ? topicLink(deadLetters, count(queue.dead_count)) : "no topic",
   });
 }
 

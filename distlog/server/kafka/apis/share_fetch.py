@@ -59,7 +59,7 @@ from distlog.state.metadata.queue_metadata import shards_of
 # The action for each of Kafka's acknowledge types.  With type 0, a client calls a record a gap.
 # distlog never locks gaps, so that client could not read the record.  Rejecting the record keeps it
 # as a dead letter.
-ACTIONS = (Action.REJECT, Action.ACCEPT, Action.RETRY, Action.REJECT, Action.RENEW)
+ACTIONS = (Action.REJECT, Action.ACCEPT, Action.RETRY, Action.DISCARD, Action.RENEW)
 RENEW = ACTIONS.index(Action.RENEW)
 RECORD_COUNT_MAX = 5000
 # At worst, each record has its own batch, its own acquired range of 19 bytes, and 29 bytes of sizes

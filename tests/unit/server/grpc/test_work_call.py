@@ -14,6 +14,7 @@ from distlog.errors import DistlogError, InvalidRequest, NoLeader, NotAuthorized
 from distlog.security.policy import Permission
 from distlog.server.grpc.work_call import DEAD_LETTER_TOPIC, NAMED_COUNT_MAX
 from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS
+from distlog.state.queues.settings import STORED_DEFAULTS
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.queues.jobs import TAKES_DEAD
 from tests.support.running import run, run_by
@@ -143,7 +144,7 @@ def test_worker_leaves_the_settings_of_other_topics(caplog) -> None:
         assert caplog.text.count("a queue keeps its settings") == 2
         # This is the default, so nothing differs.
         assert not (await join(["default"], **{limit: "5"})).confirmation.warning
-        assert admin.configs("mail") == CONFIGS | {KEEPS_PARTITIONS: "true"}
+        assert admin.configs("mail") == STORED_DEFAULTS | CONFIGS | {KEEPS_PARTITIONS: "true"}
 
         assert not (await join(["default", "secret"], **{limit: "1"})).confirmation.warning
         assert admin.configs("mail")[limit] == "1"
