@@ -32,6 +32,8 @@ class Identity:
         rules: The rules for the subject, its groups, their roles, and everybody.
         quotas: The limits that apply to the subject: with this client's id, and with each other
             client id that has a quota for this subject.
+        whole_subject: Kafka's name of the caller's certificate, such as "CN=alice,O=shop", which
+            rules may use too; "" if no certificate names the caller.
     """
 
     subject: str
@@ -43,6 +45,7 @@ class Identity:
     has_own_model: bool
     rules: tuple[Rule, ...]
     quotas: tuple[ClientQuota, ...]
+    whole_subject: str = ""
 
 
 async def identity_at(routing: Routing, deadline: Deadline) -> Identity:
@@ -61,4 +64,5 @@ async def identity_at(routing: Routing, deadline: Deadline) -> Identity:
         has_own_model=response.has_own_model,
         rules=tuple(map(rule_of, response.rules)),
         quotas=tuple(map(quota_of, response.quotas)),
+        whole_subject=response.whole_subject,
     )

@@ -145,9 +145,9 @@ class Server:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A permission for `subject`.
+    """A permission, a denial or a role for `subject`.
 
-    The subject may do `action` on the topics that match `topic`, or has the permissions of `role`.
+    The subject may do `action` on the topics that match `topic`, or has the rules of `role`.
     In `Rule("alice", "orders", "consume")` the topic comes before the action, unlike in
     `distlog acl add`.
 
@@ -157,6 +157,8 @@ class Rule:
             a group or a queue, "transaction:" before a transactional id, and "schema:" before a
             schema subject.
         action: An action such as "produce", "consume", "describe" or "administer"; `*` for all.
+            With "deny-" before it, as in "deny-consume" or "deny-*", the rule is a denial, which
+            wins over every permission.
         role: A role to give the subject.  `topic` and `action` are empty then.
     """
 

@@ -73,6 +73,7 @@ class NotAuthorized(DistlogError):
             transactional id.  * stands for all of them, and for the cluster itself.
         request_id: The id of the request in the audit log.
         groups: The first few groups in the caller's token, each in quotes.  None without a token.
+        denial: The rule that denies the request.  None if the request only lacks a permission.
     """
 
     reason = "NOT_AUTHORIZED"
@@ -85,8 +86,14 @@ class NotAuthorized(DistlogError):
     resource: str
     request_id: str
     groups: str | None = None
+    denial: str | None = None
 
     def __str__(self) -> str:
+        if self.denial is not None:
+            return (
+                f"{self.subject!r} may not {self.action} {self.resource!r}: the rule "
+                f"`{self.denial}` denies it (request {self.request_id} in the audit log)"
+            )
         text = super().__str__()
         if self.groups is None:
             return text

@@ -1,12 +1,15 @@
-"""Names the topics, settings and groups that are not copied, for the plan and for the promotion."""
+"""Names the topics, settings, groups and ACLs that are not copied, for the plan and a promotion."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
-from distlog.base.display import names_text
+from distlog.base.display import count_text, names_text
 from distlog.mirror.values import KAFKAS_TOPICS, MirrorOptions, SourceGroups, SourceTopic
+from distlog.security.policy import NO_POLICY, RULE_COUNT_MAX
+from distlog.server.kafka.steps.acl_view import Acl, AclView
 
+ACLS_STAY = "ACLs are not copied"
 ADD_SETTINGS = (
     "--set NAME=VALUE adds a setting to new topics, and `distlog topic configure --set` to "
     "existing ones"
@@ -45,3 +48,17 @@ def uncopied_groups_text(groups: SourceGroups, copied_queues: Collection[str]) -
     names = sorted(without_offsets.difference(copied_queues))
     kinds = "queues, share groups and other groups without offsets"
     return f"{kinds} are not copied: {names_text(names)}" if names else ""
+
+
+def acl_lines(acls: Sequence[Acl]) -> list[str]:
+    """Return the line that counts the source's ACLs, and one for each that distlog would refuse."""
+    if not acls:
+        return [f"{ACLS_STAY}, and the source has none"]
+    rules, refused = AclView(NO_POLICY).addition(acls)
+    lines = [f"{ACLS_STAY}: the source has {count_text(len(acls), 'ACL')} to add with kafka-acls"]
+    for acl, problem in sorted(refused.items()):
+        lines.append(f"distlog would refuse the ACL ({acl.text}): {problem}")
+    if len(rules) > RULE_COUNT_MAX:
+        problem = f"the ACLs need {len(rules)} rules, and distlog holds {RULE_COUNT_MAX}"
+        lines.append(f"{problem}: use roles and prefixes")
+    return lines

@@ -21,13 +21,15 @@ from distlog.mirror import obstacles, target
 from distlog.mirror.groups import NO_GROUPS, readers_by_topic, readers_text
 from distlog.mirror.mirror import Mirror
 from distlog.mirror.omissions import (
+    ACLS_STAY,
     QUEUES_BEGIN_ANEW,
+    acl_lines,
     omission_lines,
     settings_text,
     uncopied_groups_text,
 )
 from distlog.mirror.settings import lower_limits, settings_of
-from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
+from distlog.mirror.values import MirrorOptions, SourceFailed, SourceGroups, SourceTopic
 from distlog.server.common.topic_configs import ClusterFacts, change_of
 from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.groups.stored import check_group_name
@@ -75,6 +77,7 @@ async def preview(mirror: Mirror) -> list[str]:
         mirror.report.warn(QUEUES_REPEAT)
     if options.wants_groups and not groups.groups:
         mirror.report.warn(NO_GROUPS)
+    await _describe_acls(mirror)
     found = [f"topic {name}: {problem}" for name, problem in sorted(problems.items())]
     if not topics and not problems:
         found.append(obstacles.NO_TOPICS)
@@ -97,6 +100,16 @@ def _describe(mirror: Mirror, topic: SourceTopic, readers: list[str] | None) -> 
         *lower_limits(topic.configs, settings.own, mirror.client.record_size_max),
     ):
         mirror.report.say(f"topic {topic.name}: {text}")
+
+
+async def _describe_acls(mirror: Mirror) -> None:
+    try:
+        lines = acl_lines(await mirror.source.acls())
+    except SourceFailed as error:
+        # The copy itself needs no right to read them.
+        lines = [f"{ACLS_STAY}, and were not checked: {error}"]
+    for line in lines:
+        mirror.report.say(line)
 
 
 async def _topic_obstacle(

@@ -1,4 +1,4 @@
-"""Asks the source for its topics, groups and queues, with confluent-kafka's admin client."""
+"""Asks the source for its topics, groups, queues and ACLs, with confluent-kafka's admin client."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ from distlog.mirror.values import (
     SourceTopics,
 )
 from distlog.records.partitions import TopicPartition
+from distlog.server.kafka.steps.acl_view import Acl
 from distlog.state.kinds.mirroring import is_distlog
 from distlog.state.queues.copies import OWN_DATA, QUEUE_PREFIX
 
@@ -42,6 +43,7 @@ IDLE_STATES = (kafka.ConsumerGroupState.EMPTY, kafka.ConsumerGroupState.UNKNOWN)
 REFUSALS = {
     kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED: "Read and DescribeConfigs on the topic",
     kafka.KafkaError.GROUP_AUTHORIZATION_FAILED: "Describe on the group",
+    kafka.KafkaError.CLUSTER_AUTHORIZATION_FAILED: "Describe on the cluster (at a distlog: Alter)",
 }
 Explain = Callable[[kafka.KafkaError], str]
 Result = TypeVar("Result")
@@ -239,6 +241,27 @@ class KafkaSource:
                 found.queues[name] = queue
         return found
 
+    # --- ACLs ---
+
+    async def acls(self) -> list[Acl]:
+        """Return all ACLs.  A source without an authorizer has none."""
+        everything = admin.AclBindingFilter(
+            restype=admin.ResourceType.ANY,
+            name=None,
+            resource_pattern_type=admin.ResourcePatternType.ANY,
+            principal=None,
+            host=None,
+            operation=admin.AclOperation.ANY,
+            permission_type=admin.AclPermissionType.ANY,
+        )
+        listing = self._client.describe_acls(everything, request_timeout=TIMEOUT_S)
+        try:
+            return list(map(_acl_of, await asyncio.wrap_future(listing)))
+        except kafka.KafkaException as error:
+            if error.args[0].code() == kafka.KafkaError.SECURITY_DISABLED:
+                return []
+            raise self._failure(error) from None
+
     def close(self) -> asyncio.Future[None]:
         return self._group_worker.submit(self._positions.close)
 
@@ -271,6 +294,19 @@ def queue_in(entries: Mapping[TopicPartition, GroupPosition]) -> SourceQueue | N
         if topic != OWN_DATA:
             offsets.setdefault(topic, {})[number] = position.offset
     return SourceQueue(own.offset > 0, configs, offsets)
+
+
+def _acl_of(binding: Any) -> Acl:
+    # librdkafka has the numbers of Kafka's protocol, and 0 for what it does not know.
+    return Acl(
+        binding.restype_int,
+        binding.name,
+        binding.resource_pattern_type_int,
+        binding.principal,
+        binding.operation_int,
+        binding.permission_type_int,
+        binding.host,
+    )
 
 
 def _offsets_of(futures: list[Any]) -> list[int]:

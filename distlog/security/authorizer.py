@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Iterator
 
 from distlog.errors import NoLeader
 from distlog.security.enforcer import Enforcer, PolicyEnforcer
-from distlog.security.policy import ANY, NO_POLICY, Action, Policy, Rule, named_kind
-from distlog.security.subject import ANONYMOUS, NO_GROUPS, TOKEN_NAMES, Groups
+from distlog.security.policy import ANY, NO_POLICY, Action, Denial, Policy, Rule, named_kind
+from distlog.security.subject import ANONYMOUS, NO_ALIASES, TOKEN_GROUP, TOKEN_NAMES, Aliases
 
 # How many decisions to cache, at about 300 bytes each.  The oldest is dropped first.
 ANSWER_COUNT_MAX = 10_000
@@ -25,6 +25,8 @@ RESOURCE_LENGTH_MAX = 300
 UNKNOWN_RETRY_DELAY_S = 0.5
 
 Question = tuple[str, Action, str]
+# For one name of a caller: whether a permission fits, or the denial that wins.
+Answer = bool | Denial
 
 
 class Authorizer:
@@ -59,7 +61,7 @@ class Authorizer:
         self.staleness = ""
         # Whether anonymous clients are denied everything even while there are no rules.
         self._needs_login = False
-        self._answers: dict[Question, bool] = {}
+        self._answers: dict[Question, Answer] = {}
         # Called after the policy has changed.
         self.changed: list[Callable[[], None]] = []
 
@@ -85,8 +87,9 @@ class Authorizer:
 
     @property
     def token_names(self) -> frozenset[str]:
-        """The administrators, and the token subjects and token groups that the rules name."""
-        return self.administrators | (self._decider.token_names if self._decider else NO_GROUPS)
+        """The token subjects and token groups that are administrators, or that the rules name."""
+        names = self.administrators.union(self._decider.names if self._decider else ())
+        return frozenset(each for each in names if each.startswith(TOKEN_NAMES))
 
     @property
     def policy(self) -> Policy | None:
@@ -123,7 +126,7 @@ class Authorizer:
             raise NoLeader(problem=self.staleness, retry_delay_s=UNKNOWN_RETRY_DELAY_S)
 
     def is_allowed(
-        self, subject: str, action: Action, topic: str, groups: Groups = NO_GROUPS
+        self, subject: str, action: Action, topic: str, aliases: Aliases = NO_ALIASES
     ) -> bool:
         """Tell whether `subject` may do `action` to `topic`.
 
@@ -131,23 +134,35 @@ class Authorizer:
 
         Args:
             topic: A topic, ANY for the cluster, or another resource of `security/policy.py`.
-            groups: The groups in the caller's token.  The caller also has the rights of each group.
+            aliases: The caller's further names.  The caller has the permissions of each name, and a
+                denial under any name wins.
         """
-        if groups and any(self.is_allowed(each, action, topic) for each in self._named(groups)):
-            return True
-        question = (subject, action, topic[:RESOURCE_LENGTH_MAX])
-        response = self._answers.get(question)
-        if response is None:
-            response = self._decide(question)
-            if len(self._answers) >= ANSWER_COUNT_MAX:
-                del self._answers[next(iter(self._answers))]
-            self._answers[question] = response
-        return response
+        is_permitted = False
+        for name in self._names(subject, aliases):
+            answer = self._answer(name, action, topic)
+            if answer is True:
+                is_permitted = True
+            elif answer:
+                return False
+        return is_permitted
 
-    def may_monitor(self, subject: str) -> bool:
+    def denial(self, subject: str, action: Action, topic: str, aliases: Aliases) -> Denial | None:
+        """Return a denial that forbids the action.  Unlike `is_allowed`, this never asks Casbin."""
+        decider = self._decider
+        names = self._names(subject, aliases)
+        if decider is None or decider.is_empty or self.is_administrator(subject, aliases):
+            return None
+        return next(filter(None, (decider.denial(each, action, topic) for each in names)), None)
+
+    def is_administrator(self, subject: str, aliases: Aliases) -> bool:
+        """Tell whether --acl-administrators names the caller."""
+        return subject in self.administrators or bool(self._administering(aliases))
+
+    def may_monitor(self, subject: str, aliases: Aliases = NO_ALIASES) -> bool:
         """Tell whether `subject` may describe the cluster, by the last rules that the node knows.
 
-        A node that lags or has no leader needs its monitoring most.
+        A node that lags or has no leader needs its monitoring most.  Metrics show all names or
+        none, so any denial of `describe` counts.
         """
         decider = self._decider
         if subject in self.administrators:
@@ -156,20 +171,26 @@ class Authorizer:
             return False
         if decider.is_empty:
             return subject != ANONYMOUS or not self._needs_login
-        return decider.decide(subject, Action.DESCRIBE, ANY)
+        names = self._names(subject, aliases)
+        policy = decider.policy or NO_POLICY
+        rules = (rule for name in names for rule in policy.concerning(name).rules)
+        denied = {rule.action for rule in rules if isinstance(rule, Denial)}
+        if denied & {Action.DESCRIBE, ANY}:
+            return False
+        return any(decider.decide(name, Action.DESCRIBE, ANY) for name in names)
 
-    def topics(self, subject: str, action: Action, groups: Groups = NO_GROUPS) -> Iterator[str]:
+    def topics(self, subject: str, action: Action, aliases: Aliases = NO_ALIASES) -> Iterator[str]:
         """Yield topic patterns that may allow `action` for `subject`.
 
         The patterns are only candidates: check each topic with `is_allowed`.
         """
         if self._decider is not None:
-            for name in (subject, *self._named(groups)):
+            for name in self._names(subject, aliases):
                 for pattern in self._decider.topics(name, action):
                     if not named_kind(pattern):
                         yield pattern
 
-    def rules_of(self, subject: str, groups: Groups) -> tuple[Rule, ...] | None:
+    def rules_of(self, subject: str, aliases: Aliases) -> tuple[Rule, ...] | None:
         """Return the rules that concern a caller; None if the operator's own model decides.
 
         Raises NoLeader while the policy is unknown.
@@ -178,7 +199,7 @@ class Authorizer:
         policy = self._known_decider().policy
         if policy is None:
             return None
-        names = (subject, *self._named(groups))
+        names = (subject, *sorted(aliases & self._known_decider().names))
         return Policy(rule for name in names for rule in policy.concerning(name).rules).rules
 
     def needs_no_rule(self, subject: str) -> bool:
@@ -189,15 +210,35 @@ class Authorizer:
         is_token = subject.startswith(TOKEN_NAMES)
         return not is_token and (subject != ANONYMOUS or not self._needs_login)
 
-    def _named(self, groups: Groups) -> list[str]:
-        """Return the groups that are administrators, then the groups that the rules name.
+    def _names(self, subject: str, aliases: Aliases) -> tuple[str, ...]:
+        """Return the names of a caller that count.  For an administrator, no other name does.
 
         A token may have hundreds of groups, and Casbin needs a millisecond for each.
         """
-        named = groups & self._decider.token_names if self._decider else NO_GROUPS
-        return [*(groups & self.administrators), *sorted(named)]
+        if not aliases or subject in self.administrators:
+            return (subject,)
+        if groups := self._administering(aliases):
+            return groups
+        named = aliases & self._decider.names if self._decider else NO_ALIASES
+        return (subject, *sorted(named))
 
-    def _decide(self, question: Question) -> bool:
+    def _administering(self, aliases: Aliases) -> tuple[str, ...]:
+        # Not whole subjects: --acl-administrators splits one at its commas, and the part `O=shop`
+        # is the whole subject of other certificates.
+        listed = aliases & self.administrators
+        return tuple(each for each in listed if each.startswith(TOKEN_GROUP)) if listed else ()
+
+    def _answer(self, name: str, action: Action, topic: str) -> Answer:
+        question = (name, action, topic[:RESOURCE_LENGTH_MAX])
+        answer = self._answers.get(question)
+        if answer is None:
+            answer = self._decide(question)
+            if len(self._answers) >= ANSWER_COUNT_MAX:
+                del self._answers[next(iter(self._answers))]
+            self._answers[question] = answer
+        return answer
+
+    def _decide(self, question: Question) -> Answer:
         subject, action, topic = question
         self.check_fresh()
         if subject in self.administrators:
@@ -205,7 +246,7 @@ class Authorizer:
         decider = self._known_decider()
         if decider.is_empty:
             return self.needs_no_rule(subject)
-        return decider.decide(subject, action, topic)
+        return decider.denial(subject, action, topic) or decider.decide(subject, action, topic)
 
     def _known_decider(self) -> Enforcer:
         if self._decider is None or self.is_behind:

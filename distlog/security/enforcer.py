@@ -4,25 +4,30 @@ The model has roles and patterns, like that of the system that preceded distlog.
 every rule for every question, which takes 5 us per rule.  With our own model, an enforcer therefore
 gives Casbin only the rules that concern the subject, which does not change the result.  With the
 operator's own model, Casbin gets all rules, because distlog cannot know how that model uses them.
+
+Casbin never sees a denial: a denial must also win over the permissions of the caller's other names.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from distlog.errors import ConfigurationInvalid
 from distlog.security.policy import (
     ANY,
-    CLUSTER,
+    DENY,
     NAMED_KINDS,
     TOPICS,
     Action,
+    Denial,
     Permission,
     Policy,
+    RoleMembership,
     Rule,
     named_kind,
+    qualified,
 )
 from distlog.security.subject import TOKEN_NAMES
 
@@ -49,6 +54,9 @@ m = keyMatch(r.obj, p.obj) && (p.sub == "*" || g(r.sub, p.sub)) && \
 """
 # For an action, the other actions that include it.  The action itself and `*` are not listed.
 INCLUDING = {Action.CREATE: (Action.ADMINISTER,)}
+# No topic has this name, so only the rules for all topics fit it.
+UNNAMED_TOPIC = "?"
+DENYING_ACTIONS = frozenset(DENY + each for each in (*Action, ANY))
 # How many subjects keep their prepared rules.
 SUBJECT_COUNT_MAX = 256
 ROW_COUNT_MAX = 1000
@@ -67,53 +75,73 @@ class Enforcer(Protocol):
 
     # Whether there are no rules, so that everybody may do everything.
     is_empty: bool
-    # The token subjects and token groups that the rules name.
-    token_names: frozenset[str]
+    # The token subjects, token groups and whole subjects of certificates that the rules name.
+    names: frozenset[str]
     # None if the rules belong to the operator's own model.
     policy: Policy | None
 
     def decide(self, subject: str, action: Action, topic: str) -> bool:
         """Tell whether the policy allows `subject` to do `action`.  Takes 0.1 ms or more."""
 
+    def denial(self, subject: str, action: Action, topic: str) -> Denial | None:
+        """Return the first denial that forbids `subject` to do `action`."""
+
     def topics(self, subject: str, action: Action) -> Iterator[str]:
         """Yield all topic and group patterns that may allow `action` for `subject`."""
+
+
+class _SubjectRules(NamedTuple):
+    """The rules that concern one subject."""
+
+    casbin_enforcer: Any
+    permissions: list[Permission]
+    denials: list[Denial]
 
 
 class PolicyEnforcer:
     """Decides with a policy of distlog and the model above."""
 
-    def __init__(self, policy: Policy) -> None:
+    def __init__(self, policy: Policy, *, has_whole_subjects: bool = True) -> None:
+        """`has_whole_subjects` says whether rules find a certificate by its whole subject."""
         self._policy = policy
         self.policy: Policy | None = policy
         self.is_empty = not policy.rules
-        self.token_names = _token_names(rule.row for rule in policy.rules)
-        self._enforcers: dict[str, tuple[Any, Policy]] = {}
+        self.names = _token_names(rule.row for rule in policy.rules)
+        if has_whole_subjects:
+            self.names |= {rule.subject for rule in policy.rules if "=" in rule.subject}
+        self._by_subject: dict[str, _SubjectRules] = {}
 
     def decide(self, subject: str, action: Action, topic: str) -> bool:
-        # ANY in a question means the cluster.
-        asked = _object(CLUSTER if topic == ANY else topic)
-        casbin_enforcer, _ = self._concerning(subject)
-        return bool(casbin_enforcer.enforce(subject, asked, str(action)))
+        if self.denial(subject, action, topic):
+            return False
+        casbin_enforcer = self._concerning(subject).casbin_enforcer
+        return bool(casbin_enforcer.enforce(subject, qualified(topic), str(action)))
+
+    def denial(self, subject: str, action: Action, topic: str) -> Denial | None:
+        denials = self._concerning(subject).denials
+        return next((each for each in denials if each.forbids(action, topic)), None)
 
     def topics(self, subject: str, action: Action) -> Iterator[str]:
         including = Action if action is Action.DESCRIBE else INCLUDING.get(action, ())
         actions = {action, ANY, *including}
-        _, policy = self._concerning(subject)
-        for rule in policy.rules:
-            if isinstance(rule, Permission) and rule.action in actions:
-                yield rule.topic
+        for rule in self._concerning(subject).permissions:
+            if rule.action in actions:
+                # The denial of one topic also denies TOPICS, but it leaves the other topics.
+                yield UNNAMED_TOPIC if rule.topic in (ANY, TOPICS) else rule.topic
 
-    def _concerning(self, subject: str) -> tuple[Any, Policy]:
-        """Return a Casbin enforcer with only the rules that concern `subject`, and those rules."""
-        found = self._enforcers.get(subject)
+    def _concerning(self, subject: str) -> _SubjectRules:
+        found = self._by_subject.get(subject)
         if found is None:
-            policy = self._policy.concerning(subject)
+            rules = self._policy.concerning(subject).rules
             # In the model, any action would include `describe`.
-            rows = [_row(each) for each in policy.rules if not _is_inert(each)]
-            found = enforcer(MODEL, rows), policy
-            if len(self._enforcers) >= SUBJECT_COUNT_MAX:
-                del self._enforcers[next(iter(self._enforcers))]
-            self._enforcers[subject] = found
+            permissions = [r for r in rules if isinstance(r, Permission) and not r.is_inert]
+            memberships = [r for r in rules if isinstance(r, RoleMembership)]
+            denials = [r for r in rules if isinstance(r, Denial)]
+            casbin_enforcer = enforcer(MODEL, map(_row, (*permissions, *memberships)))
+            found = _SubjectRules(casbin_enforcer, permissions, denials)
+            if len(self._by_subject) >= SUBJECT_COUNT_MAX:
+                del self._by_subject[next(iter(self._by_subject))]
+            self._by_subject[subject] = found
         return found
 
 
@@ -123,7 +151,7 @@ class ModelEnforcer:
     def __init__(self, model: str, rows: Sequence[Sequence[str]]) -> None:
         """Load the model and the rules.  Raises ConfigurationInvalid if Casbin refuses them."""
         self.is_empty = not rows
-        self.token_names = _token_names(rows)
+        self.names = _token_names(rows)
         self.policy: Policy | None = None
         self._model = model
         self._rows = rows
@@ -132,6 +160,9 @@ class ModelEnforcer:
         if len(rows) > ROW_COUNT_MAX:
             problem = f"has {len(rows)} rules, but the limit is {ROW_COUNT_MAX}"
             raise ConfigurationInvalid(key="--acl-policy", problem=problem)
+        if not DENYING_ACTIONS.isdisjoint(row[-1] for row in rows):
+            problem = f"has a {DENY} action, which your model could take for a permission"
+            raise ConfigurationInvalid(key="--acl-policy", problem=f"{problem}: use its own effect")
         try:
             self._build()
             # Ask once, so that an invalid matcher is found now.
@@ -168,6 +199,9 @@ class ModelEnforcer:
                 )
             return False
 
+    def denial(self, subject: str, action: Action, topic: str) -> Denial | None:
+        return None
+
     def topics(self, subject: str, action: Action) -> Iterator[str]:
         yield from dict.fromkeys(row[2] for row in self._rows if row[0] == "p" and len(row) > 2)
 
@@ -176,24 +210,10 @@ def _token_names(rows: Iterable[Sequence[str]]) -> frozenset[str]:
     return frozenset(value for row in rows for value in row if value.startswith(TOKEN_NAMES))
 
 
-def _is_inert(rule: Rule) -> bool:
-    return isinstance(rule, Permission) and rule.is_inert
-
-
 def _row(rule: Rule) -> tuple[str, ...]:
-    if isinstance(rule, Permission):
-        return ("p", rule.subject, _object(rule.topic), rule.action)
+    if isinstance(rule, Permission) and rule.topic != ANY:
+        return ("p", rule.subject, qualified(rule.topic), rule.action)
     return rule.row
-
-
-def _object(resource: str) -> str:
-    """Return the resource for Casbin.
-
-    Each kind has its own prefix, so that no pattern fits another kind.
-    """
-    if resource in (ANY, CLUSTER):
-        return resource
-    return resource if named_kind(resource) else TOPICS[:-1] + resource.removeprefix(TOPICS[:-1])
 
 
 def enforcer(model_text: str, rows: Iterable[Sequence[str]]) -> Any:

@@ -12,7 +12,7 @@ from distlog.errors import NoLeader
 from distlog.security.authorizer import Authorizer
 from distlog.security.logins import Logins
 from distlog.security.policy import ANY, Action
-from distlog.security.subject import ANONYMOUS, TOKEN_NAMES
+from distlog.security.subject import ANONYMOUS
 
 logger = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ async def watch_for_lockout(
         changed.clear()
         users = logins.names() if is_encrypted or logins.allows_plaintext_passwords else []
         if logins.tokens is not None:
-            users += sorted(each for each in authorizer.token_names if each.startswith(TOKEN_NAMES))
+            users += sorted(authorizer.token_names)
         # Try the last known administrator first: that usually saves a decision for each user.
         subjects = sorted([ANONYMOUS, *users], key=lambda each: each != administrator)
         try:

@@ -8,7 +8,11 @@ A Permission lets a subject or a role do an action to the resources that fit a p
     subjects of the schema registry   p, alice, schema:com.shop.*, produce
     the cluster                       p, alice, cluster:*, administer
 
-A RoleMembership gives a subject or a role all permissions of another role: `g, alice, writers`.
+A Denial forbids an action, and wins over every permission: `p, intern, salaries, deny-consume`.
+In rows and messages it differs only by its action, so a program that knows no denials copies one
+unchanged, and never takes it for a permission.
+
+A RoleMembership gives a subject or a role all rules of another role: `g, alice, writers`.
 
 Without rules, everybody may do everything.
 With at least one rule, everything that no rule allows is denied.
@@ -23,7 +27,13 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from distlog.errors import InvalidRequest
-from distlog.security.subject import SUBJECT_RULE, TOKEN_GROUP, is_subject
+from distlog.security.subject import (
+    ANONYMOUS,
+    KAFKA_NO_LOGIN,
+    SUBJECT_RULE,
+    TOKEN_GROUP,
+    is_subject,
+)
 
 RULE_COUNT_MAX = 1000
 # How many levels of roles are allowed.  Casbin itself follows ten.
@@ -43,7 +53,8 @@ TOPIC_SUBJECT = re.compile(r"([A-Za-z0-9._-]{1,249})-(?:key|value)")
 # The kinds of resources whose names clients choose freely, each with its noun.
 NAMED_KINDS = {GROUP: "group", TRANSACTION: "transactional id", SCHEMA: "schema subject"}
 # All topics.  Likewise, all groups are `group:*`, and all transactional ids are `transaction:*`.
-TOPICS = "topic:*"
+TOPIC = "topic:"
+TOPICS = TOPIC + ANY
 CLUSTER = "cluster:*"
 
 
@@ -61,6 +72,9 @@ class Action(StrEnum):
 # These actions grant nothing.  They exist so that Kafka's tools read back the ACLs that they wrote.
 DESCRIBE_CONFIGS = "describe-configs"
 IDEMPOTENT_WRITE = "idempotent-write"
+INERT_ACTIONS = (DESCRIBE_CONFIGS, IDEMPOTENT_WRITE)
+# The prefix of a denial's action in a row.
+DENY = "deny-"
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -78,12 +92,41 @@ class Permission:
     @property
     def is_inert(self) -> bool:
         """Whether the rule grants nothing, not even `describe`."""
-        return self.action in (DESCRIBE_CONFIGS, IDEMPOTENT_WRITE)
+        return self.action in INERT_ACTIONS
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Denial:
+    """Forbids `subject`, which may be a role, to do `action` to all resources that fit `topic`."""
+
+    subject: str
+    topic: str
+    action: str
+
+    @property
+    def row(self) -> tuple[str, ...]:
+        return ("p", self.subject, self.topic, DENY + self.action)
+
+    def forbids(self, action: Action, resource: str) -> bool:
+        """Tell whether the denial covers an action on a resource.
+
+        As in Kafka, a denial does not include `describe`.  It covers TOPICS if it covers any topic.
+        """
+        includes_it = action is Action.CREATE and self.action == Action.ADMINISTER
+        if self.action not in (action, ANY) and not includes_it:
+            return False
+        if self.topic == ANY:
+            return True
+        pattern = qualified(self.topic)
+        if resource == TOPICS:
+            return pattern.startswith(TOPIC)
+        name = qualified(resource)
+        return name.startswith(pattern[:-1]) if pattern.endswith(ANY) else name == pattern
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class RoleMembership:
-    """Gives `subject`, which may be a role, all permissions of `role`."""
+    """Gives `subject`, which may be a role, all permissions and denials of `role`."""
 
     subject: str
     role: str
@@ -93,7 +136,7 @@ class RoleMembership:
         return ("g", self.subject, self.role)
 
 
-Rule = Permission | RoleMembership
+Rule = Permission | Denial | RoleMembership
 
 
 def topic_resource(name: str) -> str:
@@ -101,7 +144,7 @@ def topic_resource(name: str) -> str:
 
     A name that looks like a group or the cluster gets the prefix `topic:`, so it stays a topic.
     """
-    return TOPICS[:-1] + name if name == ANY or ":" in name else name
+    return TOPIC + name if name == ANY or ":" in name else name
 
 
 def group_resource(name: str) -> str:
@@ -128,6 +171,16 @@ def named_kind(resource: str) -> str:
     return next((kind for kind in NAMED_KINDS if resource.startswith(kind)), "")
 
 
+def qualified(resource: str) -> str:
+    """Return a resource with the prefix of its kind, so that no pattern fits another kind.
+
+    As in questions, ANY means the cluster.
+    """
+    if resource in (ANY, CLUSTER):
+        return CLUSTER
+    return resource if named_kind(resource) else TOPIC + resource.removeprefix(TOPIC)
+
+
 def rule_of(row: Iterable[str]) -> Rule:
     """Return the rule in a row of a policy file.
 
@@ -135,7 +188,9 @@ def rule_of(row: Iterable[str]) -> Rule:
     """
     kind, *values = row
     if kind == "p" and len(values) == 3:
-        rule: Rule = Permission(*values)
+        subject, topic, action = values
+        rule_class = Denial if action.startswith(DENY) else Permission
+        rule: Rule = rule_class(subject, topic, action.removeprefix(DENY))
     elif kind == "g" and len(values) == 2:
         rule = RoleMembership(*values)
     else:
@@ -158,7 +213,7 @@ def problem_of(rule: Rule) -> str:
                 "everybody (*) cannot be a role, or a member of one: give * the permission itself"
             )
         return ""
-    if rule.is_inert:
+    if rule.action in INERT_ACTIONS:
         return _problem_of_inert(rule)
     if kind := named_kind(rule.topic):
         name = rule.topic.removeprefix(kind)
@@ -195,7 +250,10 @@ def problem_of(rule: Rule) -> str:
     return ""
 
 
-def _problem_of_inert(rule: Permission) -> str:
+def _problem_of_inert(rule: Permission | Denial) -> str:
+    if isinstance(rule, Denial):
+        wider = Action.DESCRIBE if rule.action == DESCRIBE_CONFIGS else Action.PRODUCE
+        return f"no call needs {rule.action}, so its denial would stop nothing: deny {wider}"
     if rule.topic == CLUSTER:
         return ""
     if rule.action == IDEMPOTENT_WRITE:
@@ -211,8 +269,7 @@ class Policy:
     def __init__(self, rules: Iterable[Rule] = ()) -> None:
         self.rules: tuple[Rule, ...] = tuple(dict.fromkeys(rules))
         # Computed on first use, because many policies are only passed on.
-        self._permissions: dict[str, list[Permission]] | None = None
-        self._memberships: dict[str, list[RoleMembership]] = {}
+        self._by_subject: dict[str, list[Rule]] | None = None
         self._roles: frozenset[str] = frozenset()
 
     def __eq__(self, other: object) -> bool:
@@ -245,7 +302,22 @@ class Policy:
                 f"nobody could change the rules any more: first let somebody administer {ANY} or "
                 f"{CLUSTER}, for example with `distlog acl add NAME '*' '{ANY}'`"
             )
+        if self._denies_all_administrators():
+            return (
+                "nobody could change the rules any more, because denials win: first let a subject "
+                f"that no denial concerns administer {ANY} or {CLUSTER}"
+            )
         return ""
+
+    def _denies_all_administrators(self) -> bool:
+        if not any(map(_is_against_administrators, self.rules)):
+            return False
+        for subject in dict.fromkeys(rule.subject for rule in self.rules):
+            rules = self.concerning(subject).rules
+            is_denied = any(map(_is_against_administrators, rules))
+            if not is_denied and any(map(_is_for_administrators, rules)):
+                return False
+        return True
 
     @property
     def structure_problem(self) -> str:
@@ -274,36 +346,34 @@ class Policy:
     def concerning(self, subject: str) -> Policy:
         """Return the rules that concern a subject: its own, its roles', and those for everybody.
 
-        A subject with the name of a role gets only the rules for everybody, so that a certificate
-        with that name does not grant the role.  Token groups are exempt: such a group may be a role
-        and still gets its rules.
+        A subject with the name of a role gets only the permissions for everybody, so that a
+        certificate with that name does not grant the role.  It keeps the denials, or a new role
+        could free it of them.  Token groups are exempt: such a group may be a role and still gets
+        its rules.
         """
-        self._index_by_subject()
-        names = [subject, ANY]
-        rules = list[Rule]()
-        if subject in self._roles and not subject.startswith(TOKEN_GROUP):
-            names = [ANY]
-        known = set(names)
-        # The list grows while the loop finds further roles.
-        for name in names:
-            rules += (self._permissions or {}).get(name, ())
-            for membership in self._memberships.get(name, ()):
-                rules.append(membership)
-                if membership.role not in known:
-                    known.add(membership.role)
-                    names.append(membership.role)
+        rules = self._reached_from(KAFKA_NO_LOGIN if subject == ANONYMOUS else subject)
+        is_role = subject in self._roles and not subject.startswith(TOKEN_GROUP)
+        if is_role or subject == ANONYMOUS:
+            return Policy(each for each in rules if isinstance(each, Denial) or each.subject == ANY)
         return Policy(rules)
 
-    def _index_by_subject(self) -> None:
-        if self._permissions is not None:
-            return
-        self._permissions = {}
-        for rule in self.rules:
-            if isinstance(rule, Permission):
-                self._permissions.setdefault(rule.subject, []).append(rule)
-            else:
-                self._memberships.setdefault(rule.subject, []).append(rule)
-        self._roles = frozenset(r.role for r in self.rules if isinstance(r, RoleMembership))
+    def _reached_from(self, subject: str) -> list[Rule]:
+        if self._by_subject is None:
+            self._by_subject = {}
+            for rule in self.rules:
+                self._by_subject.setdefault(rule.subject, []).append(rule)
+            self._roles = frozenset(r.role for r in self.rules if isinstance(r, RoleMembership))
+        names = [subject, ANY]
+        known = set(names)
+        rules = list[Rule]()
+        # The list grows while the loop finds further roles.
+        for name in names:
+            for rule in self._by_subject.get(name, ()):
+                rules.append(rule)
+                if isinstance(rule, RoleMembership) and rule.role not in known:
+                    known.add(rule.role)
+                    names.append(rule.role)
+        return rules
 
 
 NO_POLICY = Policy()
@@ -316,3 +386,7 @@ def _is_for_administrators(rule: Rule) -> bool:
         and rule.topic in (ANY, CLUSTER)
         and rule.action in (Action.ADMINISTER, ANY)
     )
+
+
+def _is_against_administrators(rule: Rule) -> bool:
+    return isinstance(rule, Denial) and rule.forbids(Action.ADMINISTER, CLUSTER)

@@ -1,6 +1,7 @@
 """Parses the lines of a policy file, for nodes and for `distlog acl`.
 
     p, alice, orders-*, produce
+    p, alice, orders-eu, deny-produce
     # empty lines, and lines that begin with #, are ignored
 
 Spreadsheets save such a file with semicolons or tabs, with headings, and with empty values at the
@@ -85,5 +86,8 @@ def _rule_values(values: Sequence[str], flag: str, location: str) -> Sequence[st
         if given > count:
             # Empty values at the end do not count.
             given = max(number for number, value in enumerate(values, 1) if value)
-        raise ConfigurationInvalid(flag, f"{location}: {SHAPES}, but this one has {given} values")
+        problem = f"{location}: {SHAPES}, but this one has {given} values"
+        if "deny" in values[count:]:
+            problem += ". A denial is `p, SUBJECT, TOPIC, deny-ACTION`"
+        raise ConfigurationInvalid(flag, problem)
     return values[:count]

@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 
 # The subject of clients without a certificate, if the node allows them.
 ANONYMOUS = ""
+# Kafka's name for such a client.  It matches them in denials and quotas.
+KAFKA_NO_LOGIN = "ANONYMOUS"
 SUBJECT_LENGTH_MAX = 255
 # The prefixes of a token's subject, and of its groups.  Names of users have no colon.
 TOKEN_SUBJECT = "oidc:"
@@ -15,6 +17,9 @@ TOKEN_NAMES = (TOKEN_SUBJECT, TOKEN_GROUP)
 # The groups of a caller's token, each with its prefix.
 Groups = frozenset[str]
 NO_GROUPS: Groups = frozenset()
+# The further names under which rules find a caller (whole_subject.py).
+Aliases = frozenset[str]
+NO_ALIASES: Aliases = frozenset()
 # gRPC's names for the properties of a connection.  The alternative names come in the order of the
 # certificate, and include the IP addresses.
 ALTERNATIVE_NAMES = "x509_subject_alternative_name"
@@ -23,6 +28,8 @@ COMMON_NAME = "x509_common_name"
 CERTIFICATE = "x509_pem_cert"
 CHAIN = "x509_pem_cert_chain"
 TRANSPORT = "transport_security_type"
+# The Kafka port and the console pass this property in place of the certificate.
+WHOLE_SUBJECT = "whole_subject"
 # The properties for each kind of name in a certificate.
 KINDS = {
     "URI": (ALTERNATIVE_NAMES,),

@@ -6,16 +6,17 @@ Such names stay valid: stored rules must keep loading, and a certificate may hav
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 
-from distlog.security.policy import ANY, GROUP
-from distlog.security.subject import SUBJECT_RULE, TOKEN_GROUP, is_subject
+from distlog.security.policy import ANY, DENY, GROUP
+from distlog.security.subject import KAFKA_NO_LOGIN, SUBJECT_RULE, TOKEN_GROUP, is_subject
 
 KAFKA_PRINCIPAL = "User:"
 # The name of a client without a login, in errors and in `distlog whoami`.
 NO_LOGIN = "anonymous"
-# Kafka's name for such a client.
-KAFKA_NO_LOGIN = "ANONYMOUS"
+# Tools such as keytool print blanks into a whole subject, and Kafka does not.
+SPACED_SUBJECT = re.compile(r"[A-Z]+ = |[A-Z]+=.*[^\\], [A-Z]+=")
 NO_GROUP_QUOTAS = "a quota holds for a subject, not for a group: name each member, or * for each"
 
 
@@ -28,10 +29,20 @@ def subject_warnings(subjects: Iterable[str]) -> list[str]:
             warnings.append(f"{name!r} is no pattern, and matches only that exact name: {remedy}")
         elif name.startswith(KAFKA_PRINCIPAL):
             warnings.append(f"{name!r} is how Kafka writes a subject: leave out {KAFKA_PRINCIPAL}")
+        elif SPACED_SUBJECT.match(name):
+            remedy = "write it as `distlog whoami` does, without blanks beside , and ="
+            warnings.append(f"{name!r} is not the whole subject of a certificate: {remedy}")
         elif name in (NO_LOGIN, KAFKA_NO_LOGIN):
-            remedy = f"they have the rules for {ANY}, and the quota for {KAFKA_NO_LOGIN}"
+            remedy = (
+                f"they have the rules for {ANY}, and the denials and the quota for {KAFKA_NO_LOGIN}"
+            )
             warnings.append(f"{name!r} does not match clients without a login: {remedy}")
     return warnings
+
+
+def is_for_anonymous(subject: str, action: str) -> bool:
+    """Tell whether a rule is a denial for clients without a login, which needs no warning."""
+    return subject == KAFKA_NO_LOGIN and action.startswith(DENY)
 
 
 def quota_warnings(entities: Iterable[tuple[str, str]], roles: Collection[str]) -> list[str]:

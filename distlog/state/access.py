@@ -3,8 +3,8 @@
     rules     rule_count u32; for each rule: kind u8, then its texts: size u16, UTF-8
 
 Numbers are little-endian (docs/change/formats.md).  A permission is kind 1 with subject, topic and
-action.  A role membership is kind 2 with subject and role.  An unknown kind comes from a newer
-version, and stops the node.
+action.  A role membership is kind 2 with subject and role.  A denial is kind 3 with the texts of a
+permission.  An unknown kind comes from a newer version, and stops the node.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from collections.abc import Iterable, Sequence
 
 from distlog.errors import DistlogError, EntryUnknown, InvalidRequest, UserNotFound
 from distlog.security.passwords import Credential, Mechanism
-from distlog.security.policy import Permission, RoleMembership, Rule
+from distlog.security.policy import Denial, Permission, RoleMembership, Rule
 from distlog.security.users import USER_COUNT_MAX, StoredUser, problem_of_user
 from distlog.state.groups.stored import BYTES_SIZE, FieldReader, encode_text
 
 RULE_COUNT = struct.Struct("<I")
 KIND = struct.Struct("<B")
 TEXT_SIZE = struct.Struct("<H")
-PERMISSION = 1
-MEMBERSHIP = 2
+RULE_CLASSES: dict[int, type[Rule]] = {1: Permission, 2: RoleMembership, 3: Denial}
+RULE_KINDS = {rule_class: kind for kind, rule_class in RULE_CLASSES.items()}
 
 
 def encode_rules(rules: Sequence[Rule]) -> bytes:
     """Encode rules for an entry or the checkpoint."""
     parts = [RULE_COUNT.pack(len(rules))]
     for rule in rules:
-        parts.append(KIND.pack(PERMISSION if isinstance(rule, Permission) else MEMBERSHIP))
-        for text in rule.row[1:]:
-            data = text.encode()
+        parts.append(KIND.pack(RULE_KINDS[type(rule)]))
+        for field in rule.__match_args__:
+            data = getattr(rule, field).encode()
             parts += (TEXT_SIZE.pack(len(data)), data)
     return b"".join(parts)
 
@@ -50,17 +50,18 @@ def decode_rules(data: bytes, position: int) -> tuple[tuple[Rule, ...], int]:
     for _ in range(count):
         (kind,) = KIND.unpack_from(data, position)
         position += KIND.size
-        if kind not in (PERMISSION, MEMBERSHIP):
+        rule_class = RULE_CLASSES.get(kind)
+        if rule_class is None:
             raise EntryUnknown(found=f"a rule of kind {kind}")
         texts = []
-        for _ in range(3 if kind == PERMISSION else 2):
+        for _ in rule_class.__match_args__:
             (size,) = TEXT_SIZE.unpack_from(data, position)
             position += TEXT_SIZE.size
             if position + size > len(data):
                 raise ValueError("it ends within a rule")
             texts.append(data[position : position + size].decode())
             position += size
-        rules.append(Permission(*texts) if kind == PERMISSION else RoleMembership(*texts))
+        rules.append(rule_class(*texts))
     return tuple(rules), position
 
 

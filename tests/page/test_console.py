@@ -230,10 +230,13 @@ def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
         await client.create_topic("secrets")
         await client.set_user("alice", "a secret")
         rules = [("*", "*", "*"), ("alice", "default", "consume"), ("alice", "default", "describe")]
+        rules.append(("bob", "secrets", "deny-*"))
         await client.change_policy(add=[Rule(*each) for each in rules])
         await page.goto("/access")
         await shows(page, "SCRAM-SHA-256")
         await shows(page, "consume")
+        denial = page.get_by_role("row").filter(has_text="bob").get_by_role("cell")
+        await expect(denial).to_have_text(["bob", "denies", "everything", "secrets"])
         await client.change_policy(
             remove=[Rule(*rules[0])], add=[Rule("root", "*", "*")], force=True
         )

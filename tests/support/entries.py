@@ -10,7 +10,7 @@ from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import TopicNotFound
 from distlog.records.block import Block
 from distlog.security.passwords import Credential, Mechanism
-from distlog.security.policy import Permission, RoleMembership, Rule
+from distlog.security.policy import Denial, Permission, RoleMembership, Rule
 from distlog.security.users import StoredUser
 from distlog.state.archive import ArchivedSegment
 from distlog.state.commands import (
@@ -425,4 +425,5 @@ def rules() -> st.SearchStrategy[tuple[Rule, ...]]:
     """Any rules that an entry can hold."""
     text = st.text(max_size=20)
     each = st.builds(Permission, text, text, text) | st.builds(RoleMembership, text, text)
+    each |= st.builds(Denial, text, text, text)
     return st.lists(each, max_size=4).map(tuple)

@@ -12,8 +12,9 @@ from distlog.cli.common.arguments import add_action
 from distlog.cli.common.connecting import ActionResult, print_action
 from distlog.cli.common.terminal import print_warning
 from distlog.errors import ConfigurationInvalid
+from distlog.security.policy import DENY
 from distlog.security.policy_rows import parse_rows
-from distlog.security.unmatched_names import subject_warnings
+from distlog.security.unmatched_names import is_for_anonymous, subject_warnings
 
 if TYPE_CHECKING:
     from distlog.client import Client, Rule
@@ -25,6 +26,7 @@ EXAMPLES = (
     "distlog acl add alice consume group:workers     # a consumer group; group:work* for several",
     "distlog acl add alice produce 'transaction:billing-*'     # Kafka's transactional ids",
     "distlog acl add bob --role writers       # bob may do what the role writers may do",
+    "distlog acl add intern consume salaries --deny     # wins over every permission",
     "distlog acl list > policy.csv            # to restore it: distlog acl add --file policy.csv",
 )
 FILE_SIZE_MAX = 1 << 20
@@ -81,6 +83,11 @@ def _add_rules(parser: argparse.ArgumentParser) -> None:
             "for all topics; cluster:* for the cluster; * for everything"
         ),
     )
+    parser.add_argument(
+        "--deny",
+        action="store_true",
+        help=f"the rule denies the actions, whatever others allow; lists show it as {DENY}ACTION",
+    )
     parser.add_argument("--role", metavar="ROLE", help="give SUBJECT this role, instead of a rule")
     parser.add_argument(
         "--file",
@@ -125,7 +132,8 @@ async def remove_rules(client: Client, namespace: argparse.Namespace) -> ActionR
 
 
 def warn_of_subjects(rules: Iterable[Rule]) -> None:
-    names = (name for rule in rules for name in (rule.subject, rule.role))
+    doubtful = (rule for rule in rules if not is_for_anonymous(rule.subject, rule.action))
+    names = (name for rule in doubtful for name in (rule.subject, rule.role))
     for warning in subject_warnings(names):
         print_warning(warning)
 
@@ -161,6 +169,8 @@ def rules_of(namespace: argparse.Namespace) -> list[Rule]:
     subject = namespace.subject
     action = namespace.action
     topic = namespace.topic
+    if namespace.deny and (namespace.file is not None or namespace.role is not None):
+        raise ConfigurationInvalid("--deny", f"needs SUBJECT ACTION TOPIC; a file has {DENY}ACTION")
     if namespace.file is not None:
         if subject or namespace.role:
             raise ConfigurationInvalid(command, "name one rule, or a --file with rules")
@@ -173,7 +183,12 @@ def rules_of(namespace: argparse.Namespace) -> list[Rule]:
         raise ConfigurationInvalid(
             command, "give SUBJECT ACTION TOPIC, SUBJECT --role ROLE, or --file FILE"
         )
-    return [Rule(subject, topic, each) for each in action.split(",")]
+    actions = action.split(",")
+    if namespace.deny:
+        actions = [DENY + each.removeprefix(DENY) for each in actions]
+    if len({each.startswith(DENY) for each in actions}) > 1:
+        raise ConfigurationInvalid(command, f"{action} both denies and allows: use --deny for all")
+    return [Rule(subject, topic, each) for each in actions]
 
 
 def read_rules(path: str) -> list[Rule]:

@@ -43,6 +43,8 @@ async def describe(client: Client, namespace: argparse.Namespace) -> ActionResul
     if namespace.user and identity.login != "password":
         print_warning("the node ignores your password, because the cluster has no users")
     login = identity.login
+    if identity.whole_subject:
+        login += f", with the whole subject {printable(identity.whole_subject)}"
     if identity.expires_ms is not None:
         login += f", until {time_text(identity.expires_ms)}"
     sections = {

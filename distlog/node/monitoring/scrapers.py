@@ -16,6 +16,7 @@ from distlog.security.certificates import is_signed_by, names_in
 from distlog.security.peer_name import peer_name_problem
 from distlog.security.subject import auth_context_of, subject_of
 from distlog.security.tls import Credentials
+from distlog.security.whole_subject import whole_subject_in
 
 logger = logging.getLogger("distlog.monitoring.http")
 
@@ -48,12 +49,13 @@ class Scrapers:
         if not self._knows_rules():
             return False
         subject = subject_of(auth_context_of(names_in(certificate)))
-        if self._authorizer.may_monitor(subject):
+        if self._authorizer.may_monitor(subject, frozenset([whole_subject_in(certificate)])):
             return True
         if self._throttle.allows(self._clock.monotonic()):
             logger.warning(
                 "a scraper gets no metrics of topics, groups and clients: if it needs them, run "
-                "`distlog acl add SUBJECT describe 'cluster:*'` subject=%s",
+                "`distlog acl add SUBJECT describe 'cluster:*'`, and let no rule deny it "
+                "`describe` subject=%s",
                 subject or "anonymous",
             )
         return False

@@ -19,7 +19,7 @@ from distlog.security.policy import (
     Policy,
     Rule,
 )
-from distlog.security.subject import NO_GROUPS, TOKEN_SUBJECT, Groups
+from distlog.security.subject import NO_ALIASES, TOKEN_SUBJECT, Aliases
 from distlog.state.results import PolicyChanged
 
 
@@ -44,7 +44,7 @@ class PolicyChanges:
         added: Sequence[Rule],
         removed: Sequence[Rule],
         subject: str,
-        groups: Groups = NO_GROUPS,
+        aliases: Aliases = NO_ALIASES,
         *,
         may_open: bool = False,
         force: bool = False,
@@ -60,7 +60,7 @@ class PolicyChanges:
         """
         self.require_replicated()
         if not force:
-            self._require_way_back(self._policy.current.changed(added, removed), subject, groups)
+            self._require_way_back(self._policy.current.changed(added, removed), subject, aliases)
         return await self._policy.change(added, removed, may_open=may_open)
 
     async def change_by_leader(
@@ -68,14 +68,14 @@ class PolicyChanges:
         added: Sequence[Rule],
         removed: Sequence[Rule],
         subject: str,
-        groups: Groups = NO_GROUPS,
+        aliases: Aliases = NO_ALIASES,
     ) -> None:
         """As `change`, but on any node, because Kafka's clients do not look for the leader."""
         self.require_replicated()
-        self._require_way_back(self._policy.current.changed(added, removed), subject, groups)
+        self._require_way_back(self._policy.current.changed(added, removed), subject, aliases)
         await self._policy.change_by_leader(added, removed)
 
-    def _require_way_back(self, policy: Policy, subject: str, groups: Groups) -> None:
+    def _require_way_back(self, policy: Policy, subject: str, aliases: Aliases) -> None:
         """Raise InvalidRequest if the caller could not change `policy` again."""
         if policy.problem:
             # The change is refused later, with that problem.
@@ -83,12 +83,16 @@ class PolicyChanges:
         if not policy.rules and not subject.startswith(TOKEN_SUBJECT):
             # Without rules, everybody but the holders of tokens may change the policy.
             return
-        changed = Authorizer(PolicyEnforcer(policy), administrators=self._authorizer.administrators)
-        if changed.is_allowed(subject, Action.ADMINISTER, ANY, groups):
+        enforcer = PolicyEnforcer(policy, has_whole_subjects=self._policy.has_whole_subjects)
+        changed = Authorizer(enforcer, administrators=self._authorizer.administrators)
+        if changed.is_allowed(subject, Action.ADMINISTER, ANY, aliases):
             return
         who = subject or "a caller without a certificate, as this one,"
+        remedy = f"let that subject administer {ANY} as well"
+        if denial := changed.denial(subject, Action.ADMINISTER, ANY, aliases):
+            remedy = f"keep it out of the denial `{', '.join(denial.row)}`"
         problem = (
-            f"{who} could change nothing more afterwards: let that subject administer {ANY} as "
-            "well, or say so (--force) if that is meant"
+            f"{who} could change nothing more afterwards: {remedy}, or say so (--force) if that is "
+            "meant"
         )
         raise InvalidRequest(field="rules", problem=problem)

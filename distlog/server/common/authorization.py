@@ -30,7 +30,7 @@ from distlog.security.logins import KnownUsers, Logins
 from distlog.security.peer_name import NODE, peer_name_problem
 from distlog.security.policy import ANY, NO_POLICY, RoleMembership
 from distlog.security.policy_file import PolicyFile
-from distlog.security.unmatched_names import quota_warnings, subject_warnings
+from distlog.security.unmatched_names import is_for_anonymous, quota_warnings, subject_warnings
 from distlog.server.common.gate import Gate
 
 if TYPE_CHECKING:
@@ -205,7 +205,8 @@ class Authorization:
         """
         rules = (self.authorizer.policy or NO_POLICY).rules
         roles = {rule.role for rule in rules if isinstance(rule, RoleMembership)}
-        subjects = [*self._settings.administrators, *roles, *(rule.subject for rule in rules)]
+        named = (rule.subject for rule in rules if not is_for_anonymous(rule.subject, rule.row[-1]))
+        subjects = [*self._settings.administrators, *roles, *named]
         warnings = {*subject_warnings(subjects), *quota_warnings(self._quota_entities, roles)}
         if ANY in self._settings.administrators:
             warnings.add(f"{ANY} in --acl-administrators is not everybody: name each subject")
@@ -258,7 +259,8 @@ async def follow_policy(
         authorizer.is_behind = bool(authorizer.staleness) or not may_decide
         is_guarded = policy.is_closed and bool(authorizer.file)
         authorizer.is_joining = authorizer.is_behind and seems_open and not is_guarded
-        authorizer.replace(None if authorizer.file else PolicyEnforcer(policy.current))
+        enforcer = PolicyEnforcer(policy.current, has_whole_subjects=policy.has_whole_subjects)
+        authorizer.replace(None if authorizer.file else enforcer)
 
     def use_until_caught_up() -> None:
         if not policy.has_caught_up:

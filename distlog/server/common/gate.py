@@ -46,13 +46,14 @@ from distlog.security.policy import (
 )
 from distlog.security.subject import (
     ANONYMOUS,
-    NO_GROUPS,
+    NO_ALIASES,
     TOKEN_SUBJECT,
     certificate_of,
     is_subject,
     subject_of,
 )
-from distlog.security.users import TokenUser, User, groups_of
+from distlog.security.users import TokenUser, User
+from distlog.security.whole_subject import aliases_of
 from distlog.server.common.deadlines import expire_now
 
 # An empty topic name in a request means this topic.
@@ -215,7 +216,7 @@ class Gate:
         access = Access(self, method, operation, subject, connection.peer())
         access.user = user
         access.entry_field = entry_field(entry_node)
-        access.groups = groups_of(user)
+        access.aliases = aliases_of(user, auth_context)
         if operation is Operation.CHANGE_MEMBERS:
             access.certificate = certificate_of(auth_context)
         access.is_nameless = not access.subject and certificate_of(auth_context) != b""
@@ -345,10 +346,10 @@ class Access:
         "_changes_seen",
         "_gate",
         "_resources",
+        "aliases",
         "audited_resource",
         "certificate",
         "entry_field",
-        "groups",
         "is_nameless",
         "method",
         "operation",
@@ -379,7 +380,8 @@ class Access:
         # The login that each check verifies; None if there is no login, or the connection verifies
         # it.
         self.user: User | None = None
-        self.groups = NO_GROUPS
+        # The groups of the caller's token, or the whole subject of its certificate.
+        self.aliases = NO_ALIASES
         # The first resource that was allowed, for the audit log.
         self.audited_resource = ANY
         self.request_id = ""
@@ -394,7 +396,7 @@ class Access:
         other.is_nameless = self.is_nameless
         other.unconfirmed = self.unconfirmed
         other.entry_field = self.entry_field
-        other.groups = self.groups
+        other.aliases = self.aliases
         return other
 
     def check(self, topic: str) -> None:
@@ -430,6 +432,12 @@ class Access:
         """Record and return the refusal of a schema id, without naming the schema's subjects."""
         return self._denied(Action.DESCRIBE, SCHEMA + ANY)
 
+    def topics_denied(self) -> NotAuthorized:
+        """Record and return the refusal of a topic whose name the caller must not learn."""
+        action = self.operation.topic_action
+        assert action is not None, "the operation names no topic"
+        return self._denied(action, TOPICS)
+
     def check_cluster(self) -> None:
         """As `check`, for the cluster."""
         self._check(self.operation.rights[On.CLUSTER], ANY)
@@ -462,7 +470,7 @@ class Access:
             self._resources[resource] = action
 
     def _is_allowed(self, action: Action, resource: str) -> bool:
-        return self._gate.authorizer.is_allowed(self.subject, action, resource, self.groups)
+        return self._gate.authorizer.is_allowed(self.subject, action, resource, self.aliases)
 
     def allows(self, topic: str) -> bool:
         """Tell whether the response may show a topic.  A denial is neither counted nor audited.
@@ -475,6 +483,11 @@ class Access:
     def allows_cluster(self) -> bool:
         """As `allows`, for a description of the cluster."""
         return self._is_allowed(Action.DESCRIBE, ANY)
+
+    def hides(self, topic: str) -> bool:
+        """Tell whether a denial hides a topic, even from a caller that may describe the cluster."""
+        authorizer = self._gate.authorizer
+        return authorizer.denial(self.subject, Action.DESCRIBE, topic, self.aliases) is not None
 
     def allows_group(self, name: str) -> bool:
         """As `allows`, for a consumer group."""
@@ -515,7 +528,7 @@ class Access:
         action = self.operation.rights[On.SOME_TOPIC]
         # As a resource to check, ANY and CLUSTER would mean the cluster, so they are left out.
         # A rule for ANY is still found, because it also allows the default topic.
-        named = authorizer.topics(self.subject, action, self.groups)
+        named = authorizer.topics(self.subject, action, self.aliases)
         patterns = (p for p in named if p not in (ANY, CLUSTER))
         for topic in (DEFAULT_TOPIC, *patterns):
             if self._is_allowed(action, topic):
@@ -598,18 +611,18 @@ class Access:
 
     def _denied(self, action: Action, resource: str) -> NotAuthorized:
         self._gate.decision_counts[action, DENIED_OUTCOME] += 1
-        groups = None
+        more = {}
         if self.subject.startswith(TOKEN_SUBJECT):
-            groups = names_text(sorted(self.groups))
-            self._note(resource, DENIED, groups=groups)
-        else:
-            self._note(resource, DENIED)
+            more["groups"] = names_text(sorted(self.aliases))
+        if denial := self._gate.authorizer.denial(self.subject, action, resource, self.aliases):
+            more["denial"] = ", ".join(denial.row)
+        self._note(resource, DENIED, **more)
         return NotAuthorized(
             subject=self.subject or (NAMELESS if self.is_nameless else "anonymous"),
             action=str(action),
             resource=resource,
             request_id=self.request_id,
-            groups=groups,
+            **more,
         )
 
     def _note(self, resource: str, outcome: str, **more: str) -> None:

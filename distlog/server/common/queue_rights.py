@@ -52,4 +52,4 @@ async def check_hidden(access: Access | None, operation: Operation, topics: Sequ
     if access is not None:
         other = access.for_operation(operation)
         if len(await other.allowed(other.allows, topics)) < len(topics):
-            other.check_all_topics()
+            raise other.topics_denied()

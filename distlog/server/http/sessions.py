@@ -25,6 +25,7 @@ from distlog.errors import InvalidRequest, NotAuthenticated
 from distlog.security.certificates import names_in
 from distlog.security.subject import ANONYMOUS, auth_context_of, subject_of
 from distlog.security.users import User
+from distlog.security.whole_subject import whole_subject_in
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.login import log_in, log_in_by_token
 from distlog.server.http.gateway import Caller
@@ -78,7 +79,8 @@ class Sessions:
         certificate = None if tls is None else tls.getpeercert(True)
         subject = subject_of(auth_context_of(names_in(certificate))) if certificate else ANONYMOUS
         address = address_text(*request.client) if request.client else "unknown"
-        caller = Caller(subject, f"http:{address}", tls is not None)
+        whole_subject = whole_subject_in(certificate)
+        caller = Caller(subject, f"http:{address}", tls is not None, whole_subject=whole_subject)
         if self._gate.tokens and (bearer := told_token(request.headers.items())) is not None:
             holder = await log_in_by_token(self._gate, bearer, method, caller)
             return self._as_user(caller, holder)

@@ -282,9 +282,9 @@ INTENDED = (
         },
     ),
     Difference(
-        "ACLs that deny, or name a host, get `INVALID_REQUEST`",
-        "[rules](../operate/security-reference.md#kafkas-acls) only allow, and hold for all hosts",
-        {"CreateAcls": r"(deny|one host) .*: 0 -> 42$"},
+        "An ACL that names a host gets `INVALID_REQUEST`, as do all others in its request",
+        "[rules](../operate/security-reference.md#kafkas-acls) hold for all hosts",
+        {"CreateAcls": r"one host .*: 0 -> 42$"},
     ),
     Difference(
         "The end of a transaction takes no offset, and Fetch lists no aborted transactions",

@@ -141,7 +141,8 @@ def _settings(draw: Draw) -> Fields:
 def change_policy(draw: Draw) -> Fields:
     def rule(number: int) -> Fields:
         subject = draw.new_name(number, 255)
-        permission = {"topic": draw.new_name(number), "action": draw.text("consume")}
+        action = draw.text(draw.choice("consume", "deny-consume"))
+        permission = {"topic": draw.new_name(number), "action": action}
         return {"subject": subject} | draw.choice(permission, {"role": draw.new_name(number + 1)})
 
     rules = draw.each(rule, RULE_COUNT_MAX)

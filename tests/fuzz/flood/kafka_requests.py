@@ -388,7 +388,7 @@ def create_acls(draw: Draw) -> Fields:
             "principal": draw.text("User:" + draw.new_name(number)[:20], 260),
             "host": draw.text("*"),
             "operation": draw.signed(draw.choice(3, 2, 7), 8),
-            "permission_type": draw.signed(3, 8),
+            "permission_type": draw.signed(draw.choice(3, 2), 8),
         }
 
     return {"creations": draw.each(acl, RULE_COUNT_MAX)}

@@ -7,6 +7,7 @@ import base64
 import re
 import struct
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
@@ -22,9 +23,10 @@ from distlog.security.enforcer import MODEL
 from distlog.security.files import FileContent, FileStamp
 from distlog.security.issue import Authority
 from distlog.security.peer_name import peer_name_problem
-from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
+from distlog.security.policy import Action, Denial, Permission, Policy, RoleMembership, Rule
 from distlog.security.policy_file import PolicyFile
 from distlog.security.subject import is_subject, subject_of
+from distlog.security.whole_subject import whole_subject_in
 from distlog.server.http.listener import HttpConnection, HttpServer
 from distlog.server.http.monitoring import MonitoringApp, text_page
 from distlog.state.access import decode_change, encode_change
@@ -141,6 +143,8 @@ def certificate_parsers() -> list[Parser[bytes]]:
 
 def checked_names(data: bytes) -> object:
     """Read a certificate's names, and the identity that they give its holder."""
+    whole_subject = whole_subject_in(data)
+    assert not whole_subject or is_subject(whole_subject), whole_subject
     names = names_in(data)
     for template in ("URI:distlog://node/{node}", "DNS:{node}.example", "CN:{node}", "OU:nodes"):
         for node_id in (None, "n1"):
@@ -165,8 +169,10 @@ RULES: tuple[Rule, ...] = (
     Permission("admin", "*", "*"),
     RoleMembership("bob", "writers"),
     Permission("writers", "bills", "consume"),
+    Denial("bob", "*", "administer"),
 )
 POLICY = "p, alice, orders-*, produce\n# a role\ng, bob, writers\np, admin, *, *\n"
+DENYING_POLICY = POLICY + 'p, "CN=alice,O=shop", orders-1, deny-produce\n'
 
 
 def take_change(data: bytes) -> object:
@@ -180,15 +186,13 @@ def take_change(data: bytes) -> object:
 
 def change_field(data: bytes, source: Random) -> bytes:
     """Change one string of one rule, or move a rule, and repair the sizes."""
-    rules = [list(rule.row) for rule in RULES]
-    row = source.choice(rules)
-    row[source.randrange(1, len(row))] = any_text(source)
+    changed = list(RULES)
+    place = source.randrange(len(changed))
+    field = source.choice(changed[place].__match_args__)
+    changed[place] = replace(changed[place], **{field: any_text(source)})
     if source.random() < 0.3:
-        rules.append(source.choice(rules))
+        changed.append(source.choice(changed))
     try:
-        changed = [
-            Permission(*each[1:]) if each[0] == "p" else RoleMembership(*each[1:]) for each in rules
-        ]
         cut = source.randrange(len(changed) + 1)
         return encode_change(changed[:cut], changed[cut:])
     except UnicodeEncodeError:
@@ -215,8 +219,8 @@ def policy_parsers(directory: Path) -> list[Parser[Any]]:
     invalid = (ConfigurationInvalid,)
     broken = (EntryCorrupt, EntryUnknown)
     return [
-        Parser("policy file", [POLICY], read_file, invalid, change_line, 3),
-        Parser("rules of acl --file", [POLICY], read_for_command, invalid, change_line, 3),
+        Parser("policy file", [DENYING_POLICY], read_file, invalid, change_line, 3),
+        Parser("rules of acl --file", [DENYING_POLICY], read_for_command, invalid, change_line, 3),
         Parser("model of a policy", [MODEL], read_model, invalid, text_field("\n=,&|() "), 15),
         Parser(
             "entry with a policy",

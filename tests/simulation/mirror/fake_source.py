@@ -88,6 +88,8 @@ class FakeSource:
         self.positions = {}
         self.queue_by_name = {}
         self.active_groups = set()
+        # The ACLs, or the error with which their listing fails.
+        self.acl_answer = []
         self.transacting = set()
         self.is_down = False
         self.cluster_id = "kafka"
@@ -138,6 +140,11 @@ class FakeSource:
 
     async def unreadable(self, names):
         return []
+
+    async def acls(self):
+        if isinstance(self.acl_answer, Exception):
+            raise self.acl_answer
+        return self.acl_answer
 
     async def in_transaction(self, topics):
         return [each.name for each in topics if each.name in self.transacting]

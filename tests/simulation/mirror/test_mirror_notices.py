@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from distlog.mirror.preview import preview
+from distlog.mirror.values import SourceFailed
 from distlog.node.mirror_times import mirror_problems, synced_times_ms
+from distlog.server.kafka.steps.acl_view import DENY, Acl, AclOperation, AclResource, Pattern
 from distlog.state.configs import LONG_MAX, MIRROR_BEHIND, TRIMS_FINISHED
 from tests.simulation.mirror.fake_source import simulated
 from tests.support.running import run_by
@@ -28,6 +30,30 @@ async def test_omissions_are_named(sites, *, is_plan):
     assert sites.count("--set NAME=VALUE adds")
     assert "topics that are left out (--topics '.*' adds them): _events" in sites.lines
     assert sites.count("exactly one name adds it): __consumer_offsets")
+
+
+@run_by(simulated)
+async def test_plan_names_the_acls_that_would_be_refused(sites):
+    sites.source.create("t")
+    reading = Acl(AclResource.TOPIC, "t", Pattern.PREFIXED, "User:CN=a,O=b", AclOperation.READ)
+    sites.source.acl_answer = [
+        reading,
+        reading._replace(permission=DENY),
+        reading._replace(permission=DENY, host="10.0.0.1"),
+        reading._replace(operation=AclOperation.DELETE),
+        reading._replace(resource=0),
+    ]
+    assert await preview(sites.mirror(groups="")) == []
+    assert sites.count("ACLs are not copied: the source has 5 ACLs") == 1
+    assert sites.count("would refuse") == 3
+    assert sites.count("(Deny User:CN=a,O=b Read on Topic t* from 10.0.0.1): rules are for every")
+    assert sites.count("(Allow User:CN=a,O=b Delete on Topic t*): the policy grants Alter")
+    sites.source.acl_answer = [reading._replace(name=f"t{each}") for each in range(1001)]
+    await preview(sites.mirror(groups=""))
+    assert sites.count("need 1001 rules") == 1
+    sites.source.acl_answer = SourceFailed("no right")
+    assert await preview(sites.mirror(groups="")) == []
+    assert "ACLs are not copied, and were not checked: no right" in sites.lines
 
 
 @pytest.mark.parametrize("has_share_group", [True, False])

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 
-from distlog import Client
+from distlog import Client, Rule
 from distlog.errors import GroupNotFound, InvalidRequest, TopicNotFound
 from distlog.mirror.target import commit_forward
 from distlog.mirror.values import GroupPosition
@@ -109,11 +109,14 @@ async def test_standby_takes_over(make_cluster):
     command = ["mirror", old_brokers, "--schema-registry", old["n1"].console_url, *server]
     async with Client(old.addresses) as source, Client(new.addresses) as standby:
         await fill(source, old_brokers)
+        await source.change_policy(add=[Rule("*", "*", "*"), Rule("bob", "orders", "deny-*")])
         plan = await distlog(*command, "--dry-run")
         assert (plan.code, plan.error) == (0, ""), plan
         assert b"topic payments: 1 partition, 4 offsets; read by 'billing'" in plan.output
         assert b"queues that will follow the source: 'jobs'" in plan.output
         assert b"schemas: 1 new version" in plan.output
+        assert b"ACLs are not copied: the source has 5 ACLs" in plan.output
+        assert b"would refuse" not in plan.output
         is_done = asyncio.Event()
 
         async def write():

@@ -169,7 +169,7 @@ def test_per_subject_state_is_bounded() -> None:
     decider = PolicyEnforcer(POLICY)
     for number in range(SUBJECT_COUNT_MAX + 10):
         assert not decider.decide(f"s{number}", Action.PRODUCE, "orders-1")
-    assert len(decider._enforcers) == SUBJECT_COUNT_MAX
+    assert len(decider._by_subject) == SUBJECT_COUNT_MAX
 
 
 def test_custom_model_is_obeyed() -> None:

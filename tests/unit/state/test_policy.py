@@ -124,8 +124,8 @@ def test_a_restart_and_a_checkpoint_keep_the_policy() -> None:
 def test_unknown_rule_kind_stops_node() -> None:
     payload = bytearray(encode_entry([change(ROOT)], 0))
     position = payload.index(b"\x01\x04\x00root")
-    payload[position] = 3
-    with pytest.raises(EntryUnknown, match="rule of kind 3"):
+    payload[position] = 4
+    with pytest.raises(EntryUnknown, match="rule of kind 4"):
         decode_entry(bytes(payload))
 
 

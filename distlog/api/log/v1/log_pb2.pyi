@@ -614,7 +614,7 @@ class WhoAmIRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class WhoAmIResponse(_message.Message):
-    __slots__ = ("subject", "login", "groups", "expires_ms", "is_administrator", "needs_no_rule", "has_own_model", "rules", "quotas")
+    __slots__ = ("subject", "login", "groups", "expires_ms", "is_administrator", "needs_no_rule", "has_own_model", "rules", "quotas", "whole_subject")
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     LOGIN_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
@@ -624,6 +624,7 @@ class WhoAmIResponse(_message.Message):
     HAS_OWN_MODEL_FIELD_NUMBER: _ClassVar[int]
     RULES_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    WHOLE_SUBJECT_FIELD_NUMBER: _ClassVar[int]
     subject: str
     login: str
     groups: _containers.RepeatedScalarFieldContainer[str]
@@ -633,7 +634,8 @@ class WhoAmIResponse(_message.Message):
     has_own_model: bool
     rules: _containers.RepeatedCompositeFieldContainer[Rule]
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
-    def __init__(self, subject: _Optional[str] = ..., login: _Optional[str] = ..., groups: _Optional[_Iterable[str]] = ..., expires_ms: _Optional[int] = ..., is_administrator: _Optional[bool] = ..., needs_no_rule: _Optional[bool] = ..., has_own_model: _Optional[bool] = ..., rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ...) -> None: ...
+    whole_subject: str
+    def __init__(self, subject: _Optional[str] = ..., login: _Optional[str] = ..., groups: _Optional[_Iterable[str]] = ..., expires_ms: _Optional[int] = ..., is_administrator: _Optional[bool] = ..., needs_no_rule: _Optional[bool] = ..., has_own_model: _Optional[bool] = ..., rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., whole_subject: _Optional[str] = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
     __slots__ = ("quota",)

@@ -4,6 +4,8 @@ import { get, send } from "./api.js";
 import { h, patch } from "./dom.js";
 import { badge, empty, field, form, heading, problem, section, table } from "./parts.js";
 
+const DENY = "deny-";
+
 /** Load each list once, because the audit log records these calls. @param {import("./parts.js").Place} place */
 export function accessView({ root, signal }) {
   /** @template T @param {Promise<T>} loading @param {(result: T) => import("./dom.js").Child} draw */
@@ -28,7 +30,8 @@ export function accessView({ root, signal }) {
     rules.length
       ? table(rules, {
           Subject: (each) => h("strong", {}, each.subject),
-          May: (each) => (each.role ? "act as" : badge(each.action === "*" ? "everything" : each.action)),
+          Effect: (each) => (each.action.startsWith(DENY) ? badge("denies", "error") : "allows"),
+          Action: (each) => (each.role ? "act as" : badge(each.action.replace(DENY, "").replace("*", "everything"))),
           Resource: (each) => h("code", {}, each.role || each.resource),
         })
       : empty("No rules", "Everybody who gets in may do everything. Begin with a rule for yourself.", "distlog acl add alice '*' '*'"),

@@ -9,8 +9,8 @@ from msgspec import UNSET
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.security.policy import ANY, CLUSTER, Action, group_resource, topic_resource
-from distlog.security.subject import Groups
-from distlog.security.users import groups_of
+from distlog.security.subject import Aliases
+from distlog.security.whole_subject import aliases_of
 from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
@@ -34,30 +34,30 @@ class AccessRoutes:
         """
         authorizer = self._gateway.gate.authorizer
         subject = call.caller.subject
-        groups = groups_of(call.caller.user)
+        aliases = aliases_of(call.caller.user, call.caller.auth_context())
         shards = self._gateway.log.shards
 
         def actions(resource: str) -> list[Action]:
             return [
-                each for each in Action if authorizer.is_allowed(subject, each, resource, groups)
+                each for each in Action if authorizer.is_allowed(subject, each, resource, aliases)
             ]
 
         return schemas.Rights(
             cluster=actions(ANY),
             topic=[] if query.topic is UNSET else actions(topic_resource(query.topic)),
             group=[] if query.group is UNSET else actions(group_resource(query.group)),
-            creates_topics=await self._creates_topics(subject, groups),
+            creates_topics=await self._creates_topics(subject, aliases),
             read_only=self._gateway.is_read_only,
             shards=[CONTROLLER, *shards.data_shards] if shards.is_sharded else UNSET,
         )
 
-    async def _creates_topics(self, subject: str, groups: Groups) -> bool:
+    async def _creates_topics(self, subject: str, aliases: Aliases) -> bool:
         """Decide as `Access.check_some` does, but record no denial."""
         authorizer = self._gateway.gate.authorizer
         for action in (Action.CREATE, Action.ADMINISTER):
-            for topic in (DEFAULT_TOPIC, *authorizer.topics(subject, action, groups)):
+            for topic in (DEFAULT_TOPIC, *authorizer.topics(subject, action, aliases)):
                 is_topic = topic not in (ANY, CLUSTER)
-                if is_topic and authorizer.is_allowed(subject, Action.CREATE, topic, groups):
+                if is_topic and authorizer.is_allowed(subject, Action.CREATE, topic, aliases):
                     return True
                 # A policy can name many topics, and their checks must not block the event loop.
                 await asyncio.sleep(0)

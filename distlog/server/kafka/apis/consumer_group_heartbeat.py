@@ -165,7 +165,7 @@ async def _resolved(
         body.server_assignor or old.assignor,
         body.rack_id or old.rack,
     )
-    caller = None if access is None else (access.subject, access.groups)
+    caller = None if access is None else (access.subject, access.aliases)
     topics_version = groups.topics_version if wanted.pattern else None
     basis = (caller, context.gate.change_count, topics_version)
     if (wanted, basis) == (known.subscription, known.basis):

@@ -13,6 +13,7 @@ from distlog.cluster.reads.status import TopicDescription
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirm_if_possible
+from distlog.server.common.gate import Access
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import merged
 from distlog.server.kafka.handling.request import Api, Request
@@ -35,14 +36,15 @@ PARTITIONS_PER_STEP = 200
 async def describe_log_dirs(
     context: KafkaContext, request: Request, body: DescribeLogDirsRequest
 ) -> DescribeLogDirsResponse:
-    if refusal := cluster_refusal_of(request.access()):
+    access = request.access()
+    if refusal := cluster_refusal_of(access):
         # Only clients with the permission learn the directory.
         return DescribeLogDirsResponse(error_code=request.note(refusal.code))
     code = Code.NONE
     topics = list[DescribeLogDirsTopic]()
     free_size = UNKNOWN
     try:
-        topics = await _topics(context, body)
+        topics = await _topics(context, body, access)
     except DistlogError as error:
         code = code_of(error)
     with suppress(DistlogError):
@@ -54,7 +56,7 @@ async def describe_log_dirs(
 
 
 async def _topics(
-    context: KafkaContext, body: DescribeLogDirsRequest
+    context: KafkaContext, body: DescribeLogDirsRequest, access: Access | None
 ) -> list[DescribeLogDirsTopic]:
     """Return the topics in the request.  Raises NoLeader while this node has no state."""
     wanted = merged((each.topic, each.partitions) for each in body.topics or ())
@@ -64,6 +66,8 @@ async def _topics(
         for topic in page:
             if not topic.described:
                 # Other shards store all its partitions.
+                continue
+            if access is not None and access.hides(topic.name):
                 continue
             if body.topics is None:
                 found.append(_topic(topic, None))

@@ -272,7 +272,7 @@ class Fetch:
         """Return everything that a partition's response depends on, apart from its log."""
         context = self._context
         role = context.log.is_leader, context.role_change_count, self._serves, self._replica
-        rights = context.gate.change_count, self._request.caller.groups
+        rights = context.gate.change_count, self._request.caller.aliases
         return role, rights, self._is_committed, self._request.version
 
     def _take_due(self) -> Iterable[SessionPartition]:

@@ -16,8 +16,9 @@ from distlog.records.partitions import TopicPartition
 from distlog.security.certificates import names_in
 from distlog.security.operations import Operation
 from distlog.security.scram import ServerExchange
-from distlog.security.subject import COMMON_NAME, NO_GROUPS, auth_context_of, subject_of
-from distlog.security.users import StoredUser, TokenUser, User, groups_of
+from distlog.security.subject import COMMON_NAME, WHOLE_SUBJECT, auth_context_of, subject_of
+from distlog.security.users import StoredUser, TokenUser, User
+from distlog.security.whole_subject import aliases_of, whole_subject_in
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate
 from distlog.server.common.quotas import QuotaWait
 from distlog.state.transaction_commands import TransactionalProducer
@@ -96,9 +97,11 @@ class Caller:
         self.login: Login | None = None
         # The user who has logged in; None: nobody has.
         self.user: User | None = None
-        self.groups = NO_GROUPS
         certificate = None if encrypted is None else encrypted.getpeercert(True)
         self._names = auth_context_of(names_in(certificate))
+        self._names[WHOLE_SUBJECT] = [whole_subject_in(certificate).encode()]
+        # The groups of the client's token, or the whole subject of its certificate.
+        self.aliases = aliases_of(None, self._names)
         # Why the last `begin_administration` could not catch up; None: it could.
         self._unconfirmed: DistlogError | None = None
         # For follower_reads.py: when the leader redirected the client, by the hash of a position.
@@ -187,7 +190,7 @@ class Caller:
         """
         access = self._gate.enter(method, operation, self, needs_subject=waits)
         if access is not None:
-            access.groups = self.groups
+            access.aliases = self.aliases
             access.unconfirmed = self._unconfirmed if is_administrative else None
         return access
 
@@ -195,8 +198,8 @@ class Caller:
         """Treat the client as `user` from now on, whatever its certificate says."""
         self.login = None
         self.user = user
-        self.groups = groups_of(user)
         self._names = {COMMON_NAME: [user.name.encode()]}
+        self.aliases = aliases_of(user, self._names)
 
     @property
     def is_logged_out(self) -> bool:

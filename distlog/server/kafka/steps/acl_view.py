@@ -5,6 +5,7 @@
                                    id, and to the cluster
     p, writers, bills, administer  Role:writers may Alter, AlterConfigs, Create and Delete the
                                    topic bills
+    p, bob, bills, deny-consume    User:bob is denied Read of the topic bills
 
 One rule stands for one or more ACLs.  A rule is added only if each of its ACLs is requested or
 exists already.  A rule is removed only if the client removes all of its ACLs.  So no subject gains
@@ -14,7 +15,7 @@ can express, the error says what to do instead.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from enum import IntEnum
 from shlex import quote
 from typing import NamedTuple
@@ -26,10 +27,12 @@ from distlog.security.policy import (
     GROUP,
     IDEMPOTENT_WRITE,
     SCHEMA,
+    TOPIC,
     TOPIC_PATTERN,
     TOPICS,
     TRANSACTION,
     Action,
+    Denial,
     Permission,
     Policy,
     RoleMembership,
@@ -76,18 +79,18 @@ class AclOperation(IntEnum):
 
     @property
     def text(self) -> str:
-        """Return the name that Kafka's tools use, such as AlterConfigs."""
-        return self.name.title().replace("_", "")
+        return _name_of(AclOperation, self)
 
 
+DENY = 2
 ALLOW = 3
 ANY_PERMISSION = 1
 EVERY_HOST = "*"
 CLUSTER_NAME = "kafka-cluster"
 USER = "User:"
 ROLE = "Role:"
-# The operations for each action, the widest action first.  Every action includes Describe, except
-# for the inert actions, which grant nothing.
+# The operations for each action, the widest action first.  Every permission includes Describe,
+# except for the inert actions, which grant nothing.
 MEANINGS: dict[int, dict[str, tuple[AclOperation, ...]]] = {
     AclResource.TOPIC: {
         ANY: (AclOperation.ALL,),
@@ -124,23 +127,43 @@ MEANINGS: dict[int, dict[str, tuple[AclOperation, ...]]] = {
     },
 }
 NAMED_RESOURCES = {GROUP: AclResource.GROUP, TRANSACTION: AclResource.TRANSACTIONAL_ID}
-# What to do instead of granting operations that no rule grants.
+# What to do instead of naming operations that no rule has.
 INSTEAD = {
     (AclResource.CLUSTER, AclOperation.CREATE): (
-        "grant Create on the topics, all of them being --topic '*'"
+        "name Create on the topics, all of them being --topic '*'"
     ),
-    (AclResource.CLUSTER, AclOperation.ALTER_CONFIGS): "grant Alter, which includes it",
+    (AclResource.CLUSTER, AclOperation.ALTER_CONFIGS): "name Alter, which includes it",
 }
+DENIAL_STAYS = "this denial stays, because another ACL of the request cannot be removed"
 
 
 class Acl(NamedTuple):
-    """A permission.  There are no deny ACLs, and no ACLs for single hosts."""
+    """A permission or a denial, in Kafka's terms."""
 
     resource: int
     name: str
     pattern: int
     principal: str
     operation: int
+    permission: int = ALLOW
+    # No rule is for a single host.
+    host: str = EVERY_HOST
+
+    @property
+    def text(self) -> str:
+        """Describe the ACL, as in `Deny User:bob Read on Topic bills* from 10.0.0.1`."""
+        effect = "Deny" if self.permission == DENY else "Allow"
+        operation = _name_of(AclOperation, self.operation)
+        name = self.name + ANY if self.pattern == Pattern.PREFIXED else self.name
+        resource = f"{_name_of(AclResource, self.resource)} {name}"
+        origin = "" if self.host == EVERY_HOST else f" from {self.host}"
+        return f"{effect} {self.principal} {operation} on {resource}{origin}"
+
+
+def _name_of(kind: type[IntEnum], number: int) -> str:
+    """Return the name that Kafka's tools use, such as AlterConfigs."""
+    name = next((each.name for each in kind if each == number), "unknown")
+    return name.title().replace("_", "")
 
 
 class AclFilter(NamedTuple):
@@ -161,7 +184,7 @@ class AclFilter(NamedTuple):
             and self.principal in (None, acl.principal)
             and self.host in (None, EVERY_HOST)
             and self.operation in (AclOperation.ANY, acl.operation)
-            and self.permission in (ANY_PERMISSION, ALLOW)
+            and self.permission in (ANY_PERMISSION, acl.permission)
         )
 
     def _fits_name(self, acl: Acl) -> bool:
@@ -188,24 +211,38 @@ class AclView:
         self._shown = {
             rule: tuple(self._acls_of(rule))
             for rule in policy.rules
-            if isinstance(rule, Permission)
+            if not isinstance(rule, RoleMembership)
         }
         # Without duplicates: several rules may have the same ACL.
         self.acls = dict.fromkeys(acl for acls in self._shown.values() for acl in acls)
 
-    def _acls_of(self, rule: Permission) -> Iterator[Acl]:
+    def _acls_of(self, rule: Permission | Denial) -> Iterator[Acl]:
+        permission = DENY if isinstance(rule, Denial) else ALLOW
+        # A resource may lack the rule's action, as a group lacks `produce`.  A permission for all
+        # resources then only lets its subject describe that resource, and a denial does nothing.
+        implied = (AclOperation.DESCRIBE,) if permission == ALLOW else ()
         principal = (ROLE if rule.subject in self._roles else USER) + rule.subject
         for resource, name, pattern in _kafka_resources(rule.topic):
-            # A resource may lack the rule's action, as a group lacks `produce`.  A rule for all
-            # resources then only lets its subject describe that resource.
-            operations = MEANINGS[resource].get(rule.action, (AclOperation.DESCRIBE,))
-            for operation in operations:
-                yield Acl(resource, name, pattern, principal, operation)
+            for operation in MEANINGS[resource].get(rule.action, implied):
+                yield Acl(resource, name, pattern, principal, operation, permission)
 
     def matching(self, wanted: AclFilter) -> list[Acl]:
         return [acl for acl in self.acls if wanted.fits(acl)]
 
-    def rule_for(self, acl: Acl, asked: Collection[Acl]) -> Permission | None:
+    def addition(self, asked: Sequence[Acl]) -> tuple[list[Permission | Denial], dict[Acl, str]]:
+        """Return the rules to add for these ACLs, and the reason for each ACL that is refused."""
+        distinct = dict.fromkeys(asked)
+        rules: dict[Permission | Denial, None] = {}
+        refused: dict[Acl, str] = {}
+        for acl in distinct:
+            try:
+                if rule := self.rule_for(acl, distinct):
+                    rules[rule] = None
+            except AclRefused as error:
+                refused[acl] = str(error)
+        return list(rules), refused
+
+    def rule_for(self, acl: Acl, asked: Collection[Acl]) -> Permission | Denial | None:
         """Return the rule to add for an ACL; None: the ACL exists already.
 
         Args:
@@ -216,15 +253,20 @@ class AclView:
         """
         if acl in self.acls:
             return None
+        if acl.permission not in (ALLOW, DENY):
+            raise AclRefused("an ACL allows or denies")
+        if acl.host != EVERY_HOST:
+            raise AclRefused(f"rules are for every host: leave the host out, or say {EVERY_HOST}")
         if acl.resource not in MEANINGS:
             raise AclRefused("there are ACLs for topics, groups, transactional ids and the cluster")
         subject = self._subject_of(acl.principal)
         topic = _topic_of(acl)
-        finer: Permission | None = None
+        rule_class = Denial if acl.permission == DENY else Permission
+        finer: Permission | Denial | None = None
         for action, operations in MEANINGS[acl.resource].items():
             if acl.operation not in operations:
                 continue
-            rule = Permission(subject, topic, str(action))
+            rule = rule_class(subject, topic, str(action))
             if problem := problem_of(rule):
                 raise AclRefused(problem)
             others = (acl._replace(operation=each) for each in operations)
@@ -233,9 +275,10 @@ class AclView:
             finer = finer or rule
         if finer is None:
             raise AclRefused(_instead(acl))
-        granted = ", ".join(each.text for each in MEANINGS[acl.resource][finer.action])
+        verb = "denies" if acl.permission == DENY else "grants"
+        together = ", ".join(each.text for each in MEANINGS[acl.resource][finer.action])
         remedy = f"name all of them, or type {command('add', finer)}"
-        problem = f"the policy grants {granted} together: {remedy}"
+        problem = f"the policy {verb} {together} together: {remedy}"
         raise AclRefused(problem)
 
     def _subject_of(self, principal: str) -> str:
@@ -255,8 +298,11 @@ class AclView:
             raise AclRefused(problem)
         return name
 
-    def removal(self, meant: Collection[Acl]) -> tuple[list[Permission], dict[Acl, str]]:
-        """Return the rules to remove for these ACLs, and the reason for each ACL that must stay."""
+    def removal(self, meant: Collection[Acl]) -> tuple[list[Permission | Denial], dict[Acl, str]]:
+        """Return the rules to remove for these ACLs, and the reason for each ACL that must stay.
+
+        If any ACL must stay, so do all denials: a request that fails must not widen access.
+        """
         found = {rule: [acl for acl in acls if acl in meant] for rule, acls in self._shown.items()}
         kept: dict[Acl, str] = {}
         staying = [rule for rule, acls in found.items() if 0 < len(acls) < len(self._shown[rule])]
@@ -270,7 +316,12 @@ class AclView:
             kept |= dict.fromkeys(new, problem)
             # An ACL that stays keeps every other rule with that ACL, and so all ACLs of that rule.
             staying += [other for other, acls in found.items() if not new.isdisjoint(acls)]
-        return [rule for rule, acls in found.items() if acls], kept
+        rules = [rule for rule, acls in found.items() if acls]
+        if kept:
+            denials = [acl for acl in meant if acl.permission == DENY]
+            kept = dict.fromkeys(denials, DENIAL_STAYS) | kept
+            rules = [rule for rule in rules if not isinstance(rule, Denial)]
+        return rules, kept
 
 
 def _kafka_resources(topic: str) -> Iterator[tuple[AclResource, str, Pattern]]:
@@ -282,7 +333,7 @@ def _kafka_resources(topic: str) -> Iterator[tuple[AclResource, str, Pattern]]:
         yield AclResource.CLUSTER, CLUSTER_NAME, Pattern.LITERAL
     elif (kind := named_kind(topic)) != SCHEMA:
         resource = NAMED_RESOURCES.get(kind, AclResource.TOPIC)
-        name = topic.removeprefix(kind or TOPICS[:-1])
+        name = topic.removeprefix(kind or TOPIC)
         if name != ANY and name.endswith(ANY):
             yield resource, name[:-1], Pattern.PREFIXED
         else:
@@ -313,7 +364,7 @@ def _topic_of(acl: Acl) -> str:
 
 
 def _instead(acl: Acl) -> str:
-    """Return what to do instead of granting an operation that no rule grants."""
+    """Return what to do instead of naming an operation that no rule has."""
     for (resource, operation), advice in INSTEAD.items():
         if (resource, operation) == (acl.resource, acl.operation):
             return advice
@@ -322,6 +373,7 @@ def _instead(acl: Acl) -> str:
     return f"there is no such operation here: there are {', '.join(known)}"
 
 
-def command(verb: str, rule: Permission) -> str:
+def command(verb: str, rule: Permission | Denial) -> str:
     """Return the command that adds or removes a rule."""
-    return f"`distlog acl {verb} {quote(rule.subject)} {quote(rule.action)} {quote(rule.topic)}`"
+    _, subject, topic, action = map(quote, rule.row)
+    return f"`distlog acl {verb} {subject} {action} {topic}`"

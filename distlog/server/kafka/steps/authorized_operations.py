@@ -67,12 +67,12 @@ def cluster_operations(context: KafkaContext, request: Request) -> int:
 def _operations(context: KafkaContext, request: Request, resource: str, meanings: Meanings) -> int:
     gate = context.gate
     subject = request.caller.subject
-    groups = request.caller.groups
+    aliases = request.caller.aliases
     try:
         return sum(
             1 << operation
             for action, operations in meanings.items()
-            if gate.is_open or gate.authorizer.is_allowed(subject, action, resource, groups)
+            if gate.is_open or gate.authorizer.is_allowed(subject, action, resource, aliases)
             for operation in operations
         )
     except NoLeader:

@@ -98,3 +98,16 @@ async def test_changes_and_current_rules_are_printed(
     assert await said("remove", "*", "*", "*", "--open") == (
         "removed 1; there are no rules: everybody may do everything\n"
     )
+
+
+def test_deny_applies_to_every_action(tmp_path: Path) -> None:
+    denials = [Rule("bob", "pay", "deny-produce"), Rule("bob", "pay", "deny-consume")]
+    assert rules(tmp_path, "add", "bob", "produce,consume", "pay", "--deny") == denials
+    assert rules(tmp_path, "remove", "bob", "deny-produce,deny-consume", "pay") == denials
+    for arguments in (
+        ("bob", "deny-produce,consume", "pay"),
+        ("bob", "--role", "staff", "--deny"),
+        ("--file", "policy.csv", "--deny"),
+    ):
+        with pytest.raises(ConfigurationInvalid, match="--deny"):
+            rules(tmp_path, "add", *arguments)

@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.security.enforcer import PolicyEnforcer
-from distlog.security.policy import ANY, Action, Permission, Policy, RoleMembership, problem_of
+from distlog.security.policy import (
+    ANY,
+    Action,
+    Denial,
+    Permission,
+    Policy,
+    RoleMembership,
+    problem_of,
+)
 from distlog.server.kafka.steps.acl_view import (
+    ALLOW,
     CLUSTER_NAME,
+    DENY,
     MEANINGS,
     Acl,
     AclFilter,
@@ -192,9 +204,10 @@ SUBJECTS = ("alice", "bob", "writers")
 TOPICS = ("orders", "ord*", "topic:*", "group:jobs", "group:j*", "group:*", "cluster:*", "*")
 INERT = ("describe-configs", "idempotent-write")
 ACTIONS = (ANY, *Action, *INERT)
-RULES = st.builds(
-    Permission, st.sampled_from(SUBJECTS), st.sampled_from(TOPICS), st.sampled_from(ACTIONS)
-).filter(lambda rule: not problem_of(rule))
+TEXTS = st.sampled_from(SUBJECTS), st.sampled_from(TOPICS), st.sampled_from(ACTIONS)
+RULES = (st.builds(Permission, *TEXTS) | st.builds(Denial, *TEXTS)).filter(
+    lambda rule: not problem_of(rule)
+)
 RESOURCES = {
     "orders": AclResource.TOPIC,
     "others": AclResource.TOPIC,
@@ -239,3 +252,37 @@ def test_removal_revokes_only_its_target(rules: list[Permission], data: st.DataO
     gone, kept = view.removal(meant)
     left = AclView(Policy(rules).changed((), gone))
     assert set(left.acls) == set(view.acls) - (meant - set(kept))
+    if kept:
+        for subject in SUBJECTS:
+            assert powers(Policy(rules).changed((), gone), subject) <= powers(
+                Policy(rules), subject
+            )
+
+
+def kafka_allows(acls: list[Acl], resource: str, operation: AclOperation) -> bool:
+    """Decide for alice as Kafka documents it: only a permission implies Describe."""
+    name = CLUSTER_NAME if resource == ANY else resource.removeprefix("group:")
+    wanted = ALL_OF_IT._replace(
+        resource=RESOURCES[resource], name=name, pattern=Pattern.MATCH, principal="User:alice"
+    )
+    found = {(acl.permission, acl.operation) for acl in acls if wanted.fits(acl)}
+    allowing = {operation, AclOperation.ALL}
+    if found & {(DENY, each) for each in allowing}:
+        return False
+    if operation == AclOperation.DESCRIBE:
+        # Unlike in Kafka, Create implies it too.
+        implying = "READ", "WRITE", "DELETE", "ALTER", "CREATE"
+        allowing |= {AclOperation[each] for each in implying}
+    return bool(found & {(ALLOW, each) for each in allowing})
+
+
+@given(st.lists(RULES.map(lambda rule: replace(rule, subject="alice")), max_size=6))
+def test_rules_decide_as_their_acls_would_in_kafka(rules: list[Permission | Denial]) -> None:
+    acls = list(AclView(Policy(rules)).acls)
+    expected = {
+        (resource, str(action))
+        for resource, kind in RESOURCES.items()
+        for action in Action
+        if action in MEANINGS[kind] and kafka_allows(acls, resource, MEANINGS[kind][action][0])
+    }
+    assert powers(Policy(rules), "alice") == expected

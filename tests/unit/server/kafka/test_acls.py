@@ -28,7 +28,9 @@ from kafka.admin import (
 from kafka.admin import ACLResourcePatternType as PythonPattern
 from kafka.admin import ResourceType as PythonResource
 
-from distlog.security.policy import Permission
+from distlog.errors import UpgradeNeeded
+from distlog.security.policy import Denial, Permission
+from distlog.server.kafka.steps.acl_view import DENY
 from distlog.server.kafka.steps.acl_view import AclOperation as Operation
 from distlog.server.kafka.steps.acl_view import AclResource as Resource
 from distlog.server.kafka.wire.error_codes import Code
@@ -76,22 +78,80 @@ async def test_acls_are_created_described_and_deleted(server: Serving, *, versio
     assert list(server.node.log.policy.current.rules) == [ROOT, *rules[1:]]
 
 
+@pytest.mark.parametrize(
+    ("unsupported", "problem"),
+    [
+        (creation(Operation.ALTER), "grants Alter, AlterConfigs"),
+        (creation(Operation.READ, permission_type=0), "allows or denies"),
+        (creation(Operation.DELETE, permission_type=DENY), "add alice deny-administer orders"),
+        (creation(Operation.DESCRIBE_CONFIGS, permission_type=DENY), "would stop nothing"),
+        (creation(Operation.READ, permission_type=DENY, host="10.0.0.1"), "for every host"),
+        (creation(Operation.READ, permission_type=DENY, principal="Group:x"), "User:NAME"),
+    ],
+)
 @run_by(serve)
-async def test_unsupported_acl_fails_alone(server: Serving) -> None:
+async def test_unsupported_acl_fails_its_whole_request(
+    server: Serving, *, unsupported: dict[str, Any], problem: str
+) -> None:
     server.node.put_rules([ROOT])
     client = await server.connect()
-    results = await created(
-        client,
-        creation(Operation.READ),
-        creation(Operation.ALTER),
-        creation(Operation.READ, permission_type=2),
-        creation(Operation.READ, host="10.0.0.1"),
-    )
-    assert [each.error_code for each in results] == [0, *[Code.INVALID_REQUEST] * 3]
-    problems = " ".join(each.error_message for each in results[1:])
-    for words in ("grants Alter, AlterConfigs", "no deny rules", "for every host"):
-        assert words in problems
-    assert len(server.node.log.policy.current) == 2
+    results = await created(client, creation(Operation.READ, principal="User:*"), unsupported)
+    assert [each.error_code for each in results] == [Code.INVALID_REQUEST] * 2
+    assert all(problem in each.error_message for each in results)
+    assert results[0].error_message.startswith("nothing was added")
+    assert server.node.log.policy.current.rules == (ROOT,)
+
+
+@run_by(serve)
+async def test_denial_is_created_described_and_deleted(server: Serving) -> None:
+    server.node.put_rules([ROOT])
+    client = await server.connect()
+    both = creation(Operation.READ), creation(Operation.READ, permission_type=DENY)
+    assert [each.error_code for each in await created(client, *both)] == [Code.NONE] * 2
+    rules = ROOT, Permission("alice", "orders", "consume"), Denial("alice", "orders", "consume")
+    assert server.node.log.policy.current.rules == rules
+    (place,) = (await client.call(Key.DESCRIBE_ACLS, 3, wanted(permission_type=DENY))).resources
+    assert [(each.operation, each.permission_type) for each in place.acls] == [(3, DENY)]
+    (result,) = await deleted(client, wanted(permission_type=DENY))
+    assert [(each.error_code, each.permission_type) for each in result.matching_acls] == [(0, DENY)]
+    assert server.node.log.policy.current.rules == rules[:2]
+
+
+@run_by(serve)
+async def test_denial_stays_if_a_permission_cannot_be_deleted(server: Serving) -> None:
+    staying = ROOT, Permission("alice", "*", "consume"), Denial("alice", "orders", "consume")
+    server.node.put_rules([*staying, Permission("alice", "bills", "produce")])
+    client = await server.connect()
+    topics = wanted(principal_filter="User:alice", resource_type_filter=Resource.TOPIC)
+    (result,) = await deleted(client, topics)
+    codes = {each.resource_name: each.error_code for each in result.matching_acls}
+    assert codes == {"*": Code.INVALID_REQUEST, "orders": Code.INVALID_REQUEST, "bills": Code.NONE}
+    assert server.node.log.policy.current.rules == staying
+
+
+@run_by(serve)
+async def test_denial_cannot_lock_out(server: Serving) -> None:
+    rules = ROOT, Permission("root", "*", "*")
+    server.node.put_rules(rules)
+    client = await server.connect()
+    cluster = {"resource_type": Resource.CLUSTER, "resource_name": "kafka-cluster"}
+    for principal, problem in (("User:*", "denials win"), ("User:ANONYMOUS", "out of the denial")):
+        denial = creation(Operation.ALTER, principal=principal, permission_type=DENY, **cluster)
+        results = await created(client, creation(Operation.READ), denial)
+        assert all(problem in each.error_message for each in results)
+        assert server.node.log.policy.current.rules == rules
+
+
+@run_by(serve)
+async def test_denial_before_its_level_fails_its_request_for_good(server: Serving) -> None:
+    server.node.put_rules([ROOT])
+    client = await server.connect()
+    both = creation(Operation.READ), creation(Operation.WRITE, permission_type=DENY)
+    server.node.calls["policy.change_by_leader"].refuse(UpgradeNeeded("Rules that deny", "n2"))
+    results = await created(client, *both)
+    assert [each.error_code for each in results] == [Code.INVALID_REQUEST] * 2
+    assert "need a newer version" in results[0].error_message
+    assert server.node.log.policy.current.rules == (ROOT,)
 
 
 @run_by(serve)
