@@ -57,7 +57,7 @@ def acl_lines(acls: Sequence[Acl]) -> list[str]:
     rules, refused = AclView(NO_POLICY).addition(acls)
     lines = [f"{ACLS_STAY}: the source has {count_text(len(acls), 'ACL')} to add with kafka-acls"]
     for acl, problem in sorted(refused.items()):
-        lines.append(f"distlog would refuse the ACL ({acl.text}): {problem}")
+        lines.append(f"ACL that distlog would refuse ({acl.text}): {problem}")
     if len(rules) > RULE_COUNT_MAX:
         problem = f"the ACLs need {len(rules)} rules, and distlog holds {RULE_COUNT_MAX}"
         lines.append(f"{problem}: use roles and prefixes")

@@ -245,12 +245,14 @@ class KafkaSource:
 
     async def acls(self) -> list[Acl]:
         """Return all ACLs.  A source without an authorizer has none."""
+        # None matches every text, although the library's annotations do not allow it.
+        any_text: Any = None
         everything = admin.AclBindingFilter(
             restype=admin.ResourceType.ANY,
-            name=None,
+            name=any_text,
             resource_pattern_type=admin.ResourcePatternType.ANY,
-            principal=None,
-            host=None,
+            principal=any_text,
+            host=any_text,
             operation=admin.AclOperation.ANY,
             permission_type=admin.AclPermissionType.ANY,
         )

@@ -25,7 +25,6 @@ from distlog.security.policy import (
     Permission,
     Policy,
     RoleMembership,
-    Rule,
     named_kind,
     qualified,
 )
@@ -137,7 +136,8 @@ class PolicyEnforcer:
             permissions = [r for r in rules if isinstance(r, Permission) and not r.is_inert]
             memberships = [r for r in rules if isinstance(r, RoleMembership)]
             denials = [r for r in rules if isinstance(r, Denial)]
-            casbin_enforcer = enforcer(MODEL, map(_row, (*permissions, *memberships)))
+            rows = [*map(_row, permissions), *(each.row for each in memberships)]
+            casbin_enforcer = enforcer(MODEL, rows)
             found = _SubjectRules(casbin_enforcer, permissions, denials)
             if len(self._by_subject) >= SUBJECT_COUNT_MAX:
                 del self._by_subject[next(iter(self._by_subject))]
@@ -210,10 +210,9 @@ def _token_names(rows: Iterable[Sequence[str]]) -> frozenset[str]:
     return frozenset(value for row in rows for value in row if value.startswith(TOKEN_NAMES))
 
 
-def _row(rule: Rule) -> tuple[str, ...]:
-    if isinstance(rule, Permission) and rule.topic != ANY:
-        return ("p", rule.subject, qualified(rule.topic), rule.action)
-    return rule.row
+def _row(rule: Permission) -> tuple[str, ...]:
+    pattern = ANY if rule.topic == ANY else qualified(rule.topic)
+    return ("p", rule.subject, pattern, rule.action)
 
 
 def enforcer(model_text: str, rows: Iterable[Sequence[str]]) -> Any:

@@ -64,7 +64,7 @@ def test_log_names_the_subject_once(tmp_path, caplog):
     sees = check_of(Pki(tmp_path), Authorizer(PolicyEnforcer(Policy(RULES))))
     assert not any(map(sees, ["shop"] * 3))
     (message,) = caplog.messages
-    assert message.endswith("describe 'cluster:*'` subject=shop")
+    assert message.endswith("deny it `describe` subject=shop")
 
 
 @pytest.mark.parametrize("has_peer_ca", [False, True])
