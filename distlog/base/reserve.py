@@ -99,6 +99,8 @@ class Reserve:
         if self._file.size() > self.size:
             self._file.truncate(self.size)
         self._fill_holes()
+        # The file's size at its last sync, or less.  An earlier process may have left it unsynced.
+        self._synced_size = 0
         self.restore()
 
     def _fill_holes(self) -> None:
@@ -216,7 +218,15 @@ class Reserve:
         Blocks.
         """
         with self._turn():
+            self._synced_size = min(self._synced_size, self._file.size())
             self._refill()
+            held = self._file.size()
+        if self.is_allocated and held > self._synced_size:
+            # Otherwise a power cut could free the space, and other programs take it before the node
+            # applies its journal again.  `give_up` must not wait for this sync.
+            self._file.sync()
+            self._synced_size = held
+        with self._turn():
             self.count_inodes()
             self.refresh()
             return self._left() >= self.size
@@ -330,12 +340,14 @@ def _open(disk: Disk, path: str) -> DiskFile:
     if disk.exists(path):
         return disk.open(path)
     try:
-        return disk.open(path, create=True)
+        file = disk.open(path, create=True)
     except StorageFull as error:
         # Without a reserve a node can never acknowledge anything.
         raise DiskFailed(
             path=path, operation="create", problem="No space left on the device"
         ) from error
+    disk.sync_directory(path.rpartition("/")[0] or ".")
+    return file
 
 
 def _whole_blocks(size: int) -> int:

@@ -105,6 +105,7 @@ class MediumFile:
         # The pages that a failed sync marked clean, with their content then.
         # No sync writes them any more.
         self.forgotten: dict[int, bytes] = {}
+        self.was_written = False
 
     def __len__(self) -> int:
         return self.size
@@ -118,6 +119,7 @@ class MediumFile:
         # Use a view: the bytearray itself refuses slice assignment while it is mapped.
         memoryview(self.content)[position:end] = data
         self._touch(position, end)
+        self.was_written = True
 
     def resize(self, size: int) -> None:
         if size > len(self.content):
@@ -139,7 +141,9 @@ class MediumFile:
         self.dirty.update(range(first // PAGE_SIZE, -(-end // PAGE_SIZE)))
 
     def sync(self) -> None:
-        self._store(self._dirty_pages())
+        # A reserve is large, and has only zeros.
+        if self.was_written or self.mapped_size or self.durable:
+            self._store(self._dirty_pages())
         self.sizes = [self.size]
         self.dirty.clear()
         if not self.map_count:
@@ -188,6 +192,7 @@ class MediumFile:
         twin.dirty = set(self.dirty)
         twin.mapped_size = self.mapped_size
         twin.forgotten = dict(self.forgotten)
+        twin.was_written = self.was_written
         return twin
 
     def _unsynced_pages(self) -> list[int]:

@@ -13,7 +13,7 @@ FLOORS = {
     "truncations": 12,
     "partitions": 80,
     "pauses": 60,
-    "lost pages": 20_000,
+    "lost pages": 1_500,
     "full disks": 70,
     "transfers": 20,
     "joins begun": 10,

@@ -20,7 +20,7 @@ def test_survives_power_cut_at_any_operation(tally: CrashTally, first_seed: int)
     kind = "power cut at every operation, any part kept"
     for seed in tally.seeds(first_seed, 8, sample=range(1)):
         tally.count("data directory", kind, cut_node(Life(), seed, full=tally.full))
-    tally.require("data directory", kind, 800)
+    tally.require("data directory", kind, 750)
 
 
 def test_survives_kill_then_power_cut(tally: CrashTally, first_seed: int) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from distlog.base.disk import Disk, DiskFile
-from distlog.errors import DiskFailed
+from distlog.errors import CorruptBatch, DiskFailed
 from distlog.storage.journal.journal import Journal, JournalWriter, Write
 from tests.crash.faulty_disks import NoDirectorySync, NoRewrite, NoSync, planted
 from tests.crash.node.crashes import cut_node, fail_every_sync
@@ -133,7 +133,7 @@ ORDERS = {
 def test_reordered_checkpoint_steps_are_found(order: str, tally: CrashTally) -> None:
     life = NodeLife()
     life.checkpoint_steps = ORDERS[order]
-    with pytest.raises(AssertionError):
+    with pytest.raises((AssertionError, CorruptBatch)):
         cut_node(life, 0, full=False)
     tally.count("data directory", "planted faults found")
 

@@ -33,6 +33,21 @@ def ballast(disk: SimulatedDisk, *, left: int = 0) -> None:
     file.reserve(file.size() + disk.free_space("/") - left)
 
 
+def test_new_reserve_survives_a_power_cut() -> None:
+    disk = SimulatedDisk()
+    Reserve(disk, "/reserve", SIZE)
+    assert disk.crash_keeping([]).size_of("/reserve") == SIZE
+
+
+def test_refilled_reserve_survives_a_power_cut() -> None:
+    disk = SimulatedDisk()
+    reserve = Reserve(disk, "/reserve", SIZE)
+    reserve.give_up(SIZE)
+    disk.open("/reserve").sync()
+    assert reserve.restore()
+    assert disk.crash_keeping([]).size_of("/reserve") == SIZE
+
+
 def full_disk() -> tuple[SimulatedDisk, Reserve, ReservedDisk]:
     disk = SimulatedDisk(capacity=100 * BLOCK_SIZE)
     reserve = Reserve(disk, "/reserve", SIZE)
