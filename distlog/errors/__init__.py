@@ -1117,7 +1117,8 @@ class CorruptJournal(DistlogError):
         "{path}: corrupt at byte {position} ({problem}). This node may have promised what "
         "it lost, so it does not start; its files are kept. Run `distlog cluster rejoin` on its "
         "data directory: the node comes back as a new member and copies what it lacks. If no "
-        "other node has the records, run `distlog verify` instead"
+        "other node has the records, use `distlog recover` instead: `distlog verify` prints the "
+        "command"
     )
     path: str
     position: int

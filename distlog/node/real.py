@@ -141,6 +141,7 @@ def node_settings(config: ServeConfig) -> NodeSettings:
         peer_listen=(config.peer_listen.host, config.peer_listen.port),
         peers={node_id: (address.host, address.port) for node_id, address in peers.items()},
         bootstrap=config.bootstrap,
+        listens_first=config.bootstrap or not config.peer_listen.is_loopback,
         join=tuple((address.host, address.port) for address in config.join or ()),
         expect=config.expect or 0,
         first_shard=tuple((address.host, address.port) for address in config.first_shard or ()),

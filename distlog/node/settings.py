@@ -77,6 +77,8 @@ class NodeSettings:
     journal_dir: str | None = None
     # Start a cluster of one that others can join.  No effect once the node belongs to a cluster.
     bootstrap: bool = False
+    # Whether an empty node listens for the members of another cluster before it forms one alone.
+    listens_first: bool = False
     # Client addresses of members to join.
     # A member uses them only to find the others again after they have moved.
     join: tuple[tuple[str, int], ...] = ()

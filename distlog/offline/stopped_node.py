@@ -35,6 +35,7 @@ from distlog.state.topics import LOG_NAME, synced_log
 from distlog.storage.data_directory import IS_JOURNAL_DIRECTORY, DataDirectory
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal_directory import PAIRING_NAME
+from distlog.storage.journal_marks import is_old_copy, synced_sequence
 from distlog.storage.log_mark import EMPTY_MARK, MARK_NAME, LogMark
 from distlog.storage.segment_files import SUFFIXES
 from distlog.storage.survey import FAULT_COUNT_MAX, LogSurvey, survey_log
@@ -49,7 +50,9 @@ DIRECTORY_NAMES = re.compile(
     r"FORMAT|LOCK|node\.json|journal\.json|store-mark|reserve|serf|groups|"
     r"audit\.log(\.[0-9]+)?|lost\+found|backup-.*"
 )
-GROUP_NAMES = re.compile(r"journal|checkpoint|topics|topics\.times|incoming|scrub\.json")
+GROUP_NAMES = re.compile(
+    r"journal|journal\.synced|checkpoint|old-copy|topics|topics\.times|incoming|scrub\.json"
+)
 # Left behind by an interrupted replacement of a file.
 TEMPORARY_NAMES = re.compile(
     r"(FORMAT|node\.json|journal\.json|scrub\.json|store-mark)\.tmp|checkpoint\.new"
@@ -318,11 +321,24 @@ def _check_journal(
         directory_survey.journal = journal
         if not journal.faults:
             directory.require_journal_up_to(journal.last_sequence)
+            if problem := _lost_end(disk, directory, journal):
+                fault = Fault(journal.path, 0, None, problem, Invariant.JOURNAL_LATEST)
+                directory_survey.faults.append(fault)
     except (JournalDirectoryUnusable, DataDirectoryUnusable) as error:
         fault = Fault(error.path, 0, None, error.problem, Invariant.JOURNAL_PAIRED)
         directory_survey.faults.append(fault)
     except DiskFailed as error:
         directory_survey.faults.append(unreadable(error, Invariant.JOURNAL_PAIRED))
+
+
+def _lost_end(disk: Disk, directory: DataDirectory, journal: JournalSurvey) -> str:
+    """Return how the marks show that a journal has been longer; "" if they do not."""
+    synced = synced_sequence(disk, directory)
+    if journal.last_sequence < synced:
+        return f"it ends with operation {journal.last_sequence}, but the node had synced {synced}"
+    if is_old_copy(disk, directory, journal.last_index):
+        return "a member has found that it lacks acknowledged entries, so it is an old copy"
+    return ""
 
 
 def _check_without_checkpoint(

@@ -14,6 +14,7 @@
     journal          Raft's log
     data_directory   the identity and the layout of a node's directory
       journal_directory   a directory for the journal on another disk
+      journal_marks  how long the journal must be: beside it, because it cannot show a lost end
       whole_files    reads, replaces, copies and moves whole files
     listing          lists the segments of a log for a snapshot transfer
     incoming         stages the transferred segments

@@ -5,7 +5,8 @@
     LOCK         held by the process that uses the directory
     node.json    node id, random directory id, and, once the cluster is formed, its id and voters;
                  on a data shard also the shard's number
-    groups/0/    one Raft group: journal/, checkpoint, topics/PARTITION_ID/
+    groups/0/    one Raft group: journal/, checkpoint, topics/PARTITION_ID/, and the marks of
+                 journal_marks.py
     journal.json with format 2: names the journal directory (journal_directory.py)
 
 The directory id is drawn when node.json is first written, and never changes.
@@ -294,6 +295,9 @@ class DataDirectory:
         """Write a new identity to node.json.  Blocks; durable on return."""
         for name in ("journal", "topics"):
             self._disk.make_directory(f"{self.group_path}/{name}")
+        if self._disk.exists(self.old_copy_path):
+            # The mark does not hold for the new identity, but it would mislead an operator.
+            self._disk.remove(self.old_copy_path)
         self._identity = identity
         self.begin_generation()
         _write_identity(self._disk, self.path, identity)
@@ -355,6 +359,14 @@ class DataDirectory:
     @property
     def checkpoint_path(self) -> str:
         return f"{self.group_path}/checkpoint"
+
+    @property
+    def synced_path(self) -> str:
+        return f"{self.group_path}/journal.synced"
+
+    @property
+    def old_copy_path(self) -> str:
+        return f"{self.group_path}/old-copy"
 
     @property
     def incoming_path(self) -> str:

@@ -38,6 +38,7 @@ class Invariant(StrEnum):
     JOURNAL_CHAIN = "journal-chain"
     JOURNAL_PAIRED = "journal-paired"
     JOURNAL_FITS = "journal-fits"
+    JOURNAL_LATEST = "journal-latest"
     ENTRY_READABLE = "entry-readable"
     PROVENANCE = "provenance"
     # Two directories.

@@ -11,7 +11,8 @@ A node that starts without its latest journal forgets votes and acknowledged ent
 pairing has a generation, which rises at each start and each orderly stop: first in the journal
 directory, then in the data directory.  After any crash the journal directory therefore has the data
 directory's generation or the next one.  Any other difference means that one of the two directories
-is an older copy.  Within a generation, the checkpoint says which operations the journal must have.
+is an older copy.  Within a generation, the checkpoint and the mark `journal.synced` say which
+operations the journal must have.
 
 Generation 0 means that no node uses this journal: a move has not finished.
 Only such a journal is ever overwritten.

@@ -156,7 +156,7 @@ class ForkedNodes:
                 os.write(ready, READY)
 
         try:
-            run_node(load({"data_dir": path, **settings}, {}), announce)
+            run_node(load({"data_dir": path, **settings}, {}), announce, has_new_ports=True)
         except DistlogError as error:
             sys.stderr.write(f"{error}\n")
 

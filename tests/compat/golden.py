@@ -38,6 +38,7 @@ from distlog.state.producers import ProducerTable
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import Journal, JournalEntry
 from distlog.storage.journal_directory import Pairing
+from distlog.storage.journal_marks import encode_mark
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
@@ -254,6 +255,7 @@ def _level_2_checkpoint(disk: SimulatedDisk) -> None:
     write_checkpoint(disk, "checkpoint", level_2_image())
 
 
+MEMBER = f"{'c' * 16} {'d' * 32}"
 # File name -> the function that generates its content.
 FORMATS: dict[str, Callable[[], bytes]] = {
     "FORMAT": lambda: _written(directory_files, "/data/FORMAT"),
@@ -273,6 +275,8 @@ FORMATS: dict[str, Callable[[], bytes]] = {
     "checkpoint-policy": lambda: _written(_policy_checkpoint, "checkpoint"),
     "checkpoint-level-2": lambda: _written(_level_2_checkpoint, "checkpoint"),
     "switch": lambda: encode_install_marker(7, 4, 0x01020304),
+    "journal.synced": lambda: encode_mark(MEMBER, 9),
+    "old-copy": lambda: encode_mark(MEMBER, 7),
     "scrub.json": lambda: _written(_scrub_state, "/group/scrub.json"),
     "times": lambda: encode_times([STORED_TIME]),
     "entry": entry,

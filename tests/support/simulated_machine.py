@@ -39,7 +39,13 @@ HAND_OVER_TIMEOUT_S = 1.0
 # More than the cost of a simulation's largest entry, but small in memory.
 RESERVE_SIZE = 1 << 20
 # The disk that each worker waits for, by the end of its name.
-DISK_OF_WORKER = {"journal": "journal", "checkpoint": "data", "write": "data", "check": "data"}
+DISK_OF_WORKER = {
+    "journal": "journal",
+    "checkpoint": "data",
+    "mark": "data",
+    "write": "data",
+    "check": "data",
+}
 DISKS = ("journal", "data")
 
 
@@ -55,6 +61,9 @@ class SimulatedWorker:
         self._calls_store = name.endswith("object-store")
         self._disk = DISK_OF_WORKER.get(name.rpartition("-")[2], "")
         self._incarnation = machine.incarnation
+        # Nothing waits for a mark.  With a generator of its own, its writes change no other delay.
+        is_mark = name.endswith("-mark")
+        self._random = Random(machine.incarnation) if is_mark else machine.cluster.random
         # The jobs that wait for a disk that hangs, in order.
         self._stuck: deque[Callable[[], None]] = deque()
         self._loop = asyncio.get_running_loop()
@@ -62,7 +71,7 @@ class SimulatedWorker:
 
     def submit(self, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         future: asyncio.Future[Any] = self._loop.create_future()
-        delay_s = self._machine.disk_delay_s() + self._machine.extra_delay_s(self._disk)
+        delay_s = self._machine.disk_delay_s(self._random) + self._machine.extra_delay_s(self._disk)
         self._free_at = max(self._free_at, self._loop.time()) + delay_s
         self._machine.busy_until = max(self._machine.busy_until, self._free_at)
         self._loop.call_at(self._free_at, self._arrive, partial(self._run, future, function, args))
@@ -152,8 +161,7 @@ class Machine:
     def address(self) -> str:
         return f"{self.name}:{CLIENT_PORT}"
 
-    def disk_delay_s(self) -> float:
-        random = self.cluster.random
+    def disk_delay_s(self, random: Random) -> float:
         delay = 0.0002 + 0.003 * random.random() ** 3
         if self.slow_disk or random.random() < 0.01:
             delay += 0.2 * random.random()
@@ -255,6 +263,7 @@ class Machine:
             peer_listen=(self.name, PEER_PORT),
             peers={each.node_id: (each.name, PEER_PORT) for each in members},
             bootstrap=self.way == "bootstrap",
+            listens_first=self.way in ("bootstrap", "none"),
             join=tuple((name, CLIENT_PORT) for name in others) if self.way == "join" else (),
             expect=cluster.expect if self.way in ("join", "alone") else 0,
             first_shard=tuple((name, PEER_PORT) for name in cluster.first_shard),

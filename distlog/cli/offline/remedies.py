@@ -17,9 +17,12 @@ WHOLE = {
     Invariant.CHECKPOINT_READABLE,
     Invariant.JOURNAL_CHAIN,
     Invariant.JOURNAL_FITS,
+    Invariant.JOURNAL_LATEST,
     Invariant.ENTRY_READABLE,
     Invariant.PROVENANCE,
 }
+# Faults that an older copy of the data directory or the journal directory can cause.
+MISMATCHES = {Invariant.JOURNAL_CHAIN, Invariant.JOURNAL_FITS, Invariant.JOURNAL_LATEST}
 DIFFERENT = "one of the two has changed after it was written: verify each of them alone"
 
 
@@ -56,9 +59,8 @@ def _index(fault: Fault) -> str:
 
 def _restore(fault: Fault, directory_survey: DirectorySurvey) -> str:
     directory = directory_survey.directory
-    is_mismatch = fault.invariant in (Invariant.JOURNAL_CHAIN, Invariant.JOURNAL_FITS)
     remedy = _replace(fault, directory_survey)
-    if directory is not None and directory.is_split and is_mismatch:
+    if directory is not None and directory.is_split and fault.invariant in MISMATCHES:
         return (
             "if the data directory or the journal directory is an older copy, mount the latest "
             f"one. Otherwise {remedy}"
@@ -102,6 +104,11 @@ def _without_copy(fault: Fault, directory_survey: DirectorySurvey) -> str:
     """Return the remedy for the only node of a cluster, which must keep the intact records."""
     path = shlex.quote(directory_survey.path)
     journal = directory_survey.journal
+    if fault.invariant == Invariant.JOURNAL_LATEST:
+        return (
+            "no other node has a copy. Continue from the journal's end, and set later records "
+            f"aside: distlog recover --force-new-cluster --data-dir {path}"
+        )
     if journal is not None and fault in journal.faults and directory_survey.checkpoint is not None:
         return (
             "no other node has a copy. Continue from the checkpoint, and set later records aside: "

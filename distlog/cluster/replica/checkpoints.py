@@ -496,6 +496,7 @@ def recover(
     journal_size_max: int = UNLIMITED_SIZE,
     durability: Durability = Durability.FSYNC,
     is_checkpoint_transferred: bool = False,
+    synced_sequence: int = 0,
     report: Callable[[str], None] = lambda _message: None,
 ) -> Recovered:
     """Open the checkpoint, journal and topic logs of one replica.  Blocks.
@@ -511,6 +512,7 @@ def recover(
         is_checkpoint_transferred: Whether the checkpoint was copied from another node after the
             journal was written.  A journal that does not match such a checkpoint is reset to start
             at the checkpoint, with the same term and vote.
+        synced_sequence: The journal must reach this sequence, as well as the checkpoint's.
         report: Called on the calling thread with the current phase and its progress.
 
     Raises CorruptJournal, CorruptCheckpoint, DiskFailed, StorageFull.  A failed attempt loses no
@@ -525,7 +527,7 @@ def recover(
     journal = Journal.open(
         disk,
         journal_path,
-        known_durable_sequence=image.durable_sequence if image is not None else 0,
+        known_durable_sequence=max(synced_sequence, image.durable_sequence if image else 0),
         file_size_max=journal_file_size_max,
         size_max=journal_size_max,
         durability=durability,

@@ -171,6 +171,7 @@ def open_state(
     journal_size_max: int = UNLIMITED_SIZE,
     disk: Disk,
     durability: Durability = Durability.FSYNC,
+    synced_sequence: int = 0,
     report: Callable[[str], None] = lambda _message: None,
 ) -> Recovered:
     """Open the state of a replica, after completing an interrupted installation.
@@ -179,6 +180,7 @@ def open_state(
 
     Args:
         disk: The disk to which the replica writes.
+        synced_sequence: The journal must reach this sequence.
         report: Called on this thread with the progress.
     """
     is_installing = resume_install(incoming, checkpoint_path, disk)
@@ -191,6 +193,7 @@ def open_state(
         journal_size_max=journal_size_max,
         durability=durability,
         is_checkpoint_transferred=is_installing,
+        synced_sequence=synced_sequence,
         report=report,
     )
     if is_installing:

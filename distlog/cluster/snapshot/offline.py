@@ -41,6 +41,7 @@ from distlog.storage.data_directory import IDENTITY_NAME, DataDirectory, Directo
 from distlog.storage.incoming import Incoming
 from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal
 from distlog.storage.journal_directory import copy_journal, examine
+from distlog.storage.journal_marks import synced_sequence
 from distlog.storage.log_mark import EMPTY_MARK
 from distlog.storage.segment_files import STORE, SUFFIXES, Counts, list_segments, segment_path
 from distlog.storage.segment_scan import SegmentScan
@@ -157,14 +158,18 @@ def move_journal(
 
 
 def _require_no_older_copy(disk: Disk, directory: DataDirectory) -> None:
-    """Raise if the journal does not fit the checkpoint, although both are of one generation.
+    """Raise if the journal does not fit the data directory, although both are of one generation.
 
     One of the two directories is then an older copy.  A move back would separate the latest
     directory from its real partner.
     """
     image = read_checkpoint(disk, directory.checkpoint_path)
     index = image.previous.raft_index if image else 0
-    with directory.naming_older_copies(), closing(_open_journal(disk, directory, image)) as journal:
+    synced = synced_sequence(disk, directory)
+    with (
+        directory.naming_older_copies(),
+        closing(_open_journal(disk, directory, image, synced)) as journal,
+    ):
         # The journal may end before the checkpoint: the next start finishes an interrupted install.
         if journal.first_index > max(index, FIRST_INDEX):
             problem = f"it begins at entry {journal.first_index}, after the checkpoint"
@@ -325,6 +330,8 @@ def force_new_cluster(
     the old cluster can never connect to the new cluster.  Batches whose entries the journal lacks
     go to the backup, because nothing says which of these batches were aborted.
 
+    The journal's marks are ignored: this is the way out for the only node with the records.
+
     Args:
         without_journal: The journal is lost, so continue from the checkpoint, with a new journal in
             the data directory.
@@ -442,8 +449,10 @@ def _replace_journal(
     return backup
 
 
-def _open_journal(disk: Disk, directory: DataDirectory, image: CheckpointImage | None) -> Journal:
-    sequence = image.durable_sequence if image else 0
+def _open_journal(
+    disk: Disk, directory: DataDirectory, image: CheckpointImage | None, synced: int = 0
+) -> Journal:
+    sequence = max(synced, image.durable_sequence if image else 0)
     return Journal.open(disk, directory.journal_path, known_durable_sequence=sequence)
 
 

@@ -132,6 +132,7 @@ class PeerNetwork:
         is_expected: Callable[[Hello], PeerRefused | None],
         limits: PeerLimits = DEFAULT_LIMITS,
         transient_refusals: tuple[str, ...] = (),
+        on_refused: Callable[[Hello, str], None] = lambda _hello, _problem: None,
     ) -> None:
         """Prepare the network; `start` opens it.
 
@@ -142,6 +143,7 @@ class PeerNetwork:
                 `hello_received`.
             transient_refusals: The endings of refusals that usually end by themselves.  Such a
                 refusal is logged only if it lasts.
+            on_refused: Called with the Hello of this node that a peer has refused, and the problem.
         """
         self._network = network
         self._random = random
@@ -150,6 +152,7 @@ class PeerNetwork:
         self._addresses = dict(peers)
         self._events = events
         self._is_expected = is_expected
+        self._on_refused = on_refused
         self._limits = limits
         self._log_throttle = LogThrottle(clock, (STILL_CONNECTED, *transient_refusals))
         # Set by `start`, because the owner cannot tell its identity earlier.
@@ -493,6 +496,9 @@ class PeerNetwork:
         elif isinstance(event, Alive):
             self._alive_received(stream, event)
         elif isinstance(event, Refused):
+            # A dialled end may refuse without a greeting, so its certificate is still unchecked.
+            node_id = stream.node_id or stream.dialled_id
+            is_peer = self._network.identity_problem(stream.transport, node_id) is None
             self.counters["refused_by_peer"] += 1
             self._settle_as_refused(stream)
             self._log_throttled(
@@ -500,6 +506,8 @@ class PeerNetwork:
             )
             self._drop(stream)
             self._withdraw_if_copy(stream, event)
+            if stream.own is not None and is_peer:
+                self._on_refused(stream.own.hello, event.problem)
         elif isinstance(event, Violated):
             self.counters["protocol_violations"] += 1
             self._log_throttled(

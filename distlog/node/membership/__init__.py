@@ -2,6 +2,7 @@
 
     joining         joins an existing cluster, or forms a new one with other empty nodes
     formation       the rules: when empty nodes may form a cluster, and which peers belong to it
+    first_start     keeps an empty node from forming a cluster alone while members dial it
     known_peers     the other nodes: their hellos, their addresses, and which of them may connect
     node_discovery  connects the discovery backend with the node
     discovered      what the backend sees, for both `known_peers` and `node_discovery`

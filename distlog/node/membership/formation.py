@@ -37,6 +37,7 @@ TAKEN = (
     "a member with another data directory has this node id: remove that one first (distlog "
     "cluster remove), or choose another --node-id"
 )
+# The refused node recognizes this text, also from a peer of another version, so never change it.
 OLD_COPY = (
     "its data directory lacks entries that it had before (a backup, or an older copy, was put in "
     "its place), so it must not vote: stop it, remove the member (distlog cluster remove), and "

@@ -211,7 +211,7 @@ class Journal:
     ) -> Self:
         """Read the journal in `directory`, and create the directory if it is missing.  Blocks.
 
-        `known_durable_sequence` is a sequence that a checkpoint recorded as durable.
+        `known_durable_sequence` is a sequence that a checkpoint or a mark recorded as durable.
         Entries below the index of the last `compact` may reappear.
         Set `fills_ahead` if callers will wait for many small syncs.
 

@@ -10,9 +10,9 @@ the previous one.  The meaning of a damaged or missing operation depends on its 
   bytes are zeros, or the torn tail of an earlier crash, after which recovery left them alone and
   continued in a new file.)
 - In the last file, if the operation is known to have been durable: CorruptJournal.  The evidence is
-  a durable sequence at or above the operation's own, in the checkpoint or in a later whole
-  operation.  A later whole operation alone is no evidence, because unsynced pages reach the disk in
-  any order.
+  a durable sequence at or above the operation's own, in the checkpoint, in the mark
+  `journal.synced`, or in a later whole operation.  A later whole operation alone is no evidence,
+  because unsynced pages reach the disk in any order.
 - In the last file otherwise: the journal ends here.  The operation was not synced when the node
   stopped, so the node never acknowledged it.  A node with durability OS may have, but that setting
   accepts such a loss in a power cut.

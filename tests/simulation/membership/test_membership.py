@@ -134,6 +134,7 @@ def test_restored_old_backup_does_not_vote(caplog: pytest.LogCaptureFixture) -> 
         await victim.start()
         await asyncio.sleep(3.0)
         assert not log_of(victim).has_leader, "the leader does not take it for the voter"
+        assert "it is an old copy" in cluster.failures.pop()
         assert leader is not None
         leader.crash()
         await asyncio.sleep(5.0)

@@ -1,4 +1,4 @@
-"""Copied data directories on real nodes: a restored backup, and a clone beside its original."""
+"""Wrong data directories on real nodes: an old copy, an empty one, and a running clone."""
 
 from __future__ import annotations
 
@@ -53,6 +53,10 @@ async def test_stale_backup_is_kept_out_and_harmless(
     shutil.copytree(backup, cluster[victim].data_dir)
     cluster.start(victim)
     await said(cluster[victim], OLD_COPY)
+    assert await cluster[victim].wait_for_exit() == 1
+    cluster.start(victim)
+    assert await cluster[victim].wait_for_exit() == 1
+    assert "distlog recover" in cluster[victim].says().splitlines()[-1]
     others = [name for name in NAMES if name != victim]
     # The other nodes are a majority and have all records.
     await produce(cluster, 100, 10)
@@ -60,6 +64,18 @@ async def test_stale_backup_is_kept_out_and_harmless(
     for name in others:
         found = [value for _, value in await cluster.read_log(name, 110)]
         assert found == [b"record %d" % number for number in range(110)]
+
+
+async def test_first_node_without_its_disk_forms_no_cluster(make_growing: MakeGrowing) -> None:
+    cluster = make_growing(NAMES[:2])
+    cluster.start()
+    await all_vote(cluster, *NAMES[:2])
+    assert "listening for an existing cluster" in cluster["n1"].says()
+    cluster.kill("n1")
+    cluster["n1"].wipe()
+    cluster.start("n1")
+    assert await cluster["n1"].wait_for_exit() == 2
+    assert "distlog cluster remove n1" in cluster["n1"].says().splitlines()[-1]
 
 
 async def test_running_clone_is_detected_without_loss(

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 from pathlib import Path
 
+from distlog.base.disk import RealDisk
 from distlog.client.client import Client
+from distlog.storage.journal.recovery import read_operations
+from distlog.storage.journal_marks import MARK
 from tests.support.paths import ROOT
-from tests.support.process_cluster import NODE_IDS, NodeProcess
+from tests.support.process_cluster import NODE_IDS, NodeProcess, until
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystems
@@ -115,3 +119,36 @@ async def test_journal_emptied_before_first_checkpoint_is_refused(
     before = {file: file.read_bytes() for file in node.log_directory.iterdir()}
     assert "copy the whole directory" in await refusal(node)
     assert {file: file.read_bytes() for file in node.log_directory.iterdir()} == before
+
+
+async def test_journal_copied_during_the_last_run_is_refused(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    cluster = make_cluster(("n1",))
+    node = cluster["n1"]
+    journal = tmp_path / "journal"
+    node.arguments += ["--journal-dir", str(journal)]
+    mark = node.data_dir / "groups/0/journal.synced"
+
+    async def is_marked() -> bool:
+        *_, last = read_operations(RealDisk(), str(journal / "journal"))
+        return mark.exists() and mark.read_bytes()[:8] == MARK.pack(last.sequence, 0)[:8]
+
+    cluster.start()
+    async with Client(node.address) as client:
+        await client.produce(b"in the copy")
+        await until(is_marked, "the mark covers the first record")
+        shutil.copytree(journal / "journal", tmp_path / "copy")
+        await client.produce(b"only in the latest")
+        await until(is_marked, "the mark covers the second record")
+    cluster.kill()
+    (journal / "journal").rename(tmp_path / "latest")
+    (tmp_path / "copy").rename(journal / "journal")
+    assert "is an older copy, mount the latest" in await refusal(node)
+    moved = await run("move-journal", "--data-dir", str(node.data_dir), "--back")
+    assert moved.status == 1, moved
+    shutil.rmtree(journal / "journal")
+    (tmp_path / "latest").rename(journal / "journal")
+    cluster.start()
+    await cluster.reach(2)
+    assert await cluster.read_log("n1", 2) == [(0, b"in the copy"), (1, b"only in the latest")]

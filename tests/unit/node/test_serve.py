@@ -42,6 +42,14 @@ def test_largest_record_fits_entry_and_frame(record_size_max: int) -> None:
 
 
 @pytest.mark.parametrize(
+    ("changed", "listens"),
+    [({}, False), ({"bootstrap": True}, True), ({"peer_listen": Address("10.0.0.1", 8401)}, True)],
+)
+def test_only_a_node_that_others_may_dial_listens_first(changed, listens: bool) -> None:
+    assert node_settings(dataclasses.replace(ServeConfig(), **changed)).listens_first is listens
+
+
+@pytest.mark.parametrize(
     ("changed", "expected"),
     [
         ({}, "loopback"),

@@ -27,6 +27,14 @@ def test_topic_lives_on_the_data_shard(distlog):
     assert values == [b"before", b"without shard 0"]
 
 
+@pytest.mark.slow
+def test_single_nodes_of_shards_form_at_once():
+    with testing.cluster(1, shards=2) as cluster:
+        log = cluster.log_tails()
+    assert log.count("starting version=") == 2
+    assert "listening for an existing cluster" not in log
+
+
 def test_number_of_shards_is_checked():
     with pytest.raises(InvalidRequest, match="from 1 to 16"):
         testing.Cluster(1, shards=0)
