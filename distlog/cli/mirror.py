@@ -10,7 +10,7 @@ import argparse
 import asyncio
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
@@ -47,7 +47,6 @@ EXAMPLES = (
 )
 NO_SCHEMAS = "schemas are not copied without --schema-registry"
 REGISTRY_TIMEOUT_S = 8.0
-CLOSE_TIMEOUT_S = 2.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -169,44 +168,44 @@ async def _with_source(
     # Imported here, so that a mistake in the flags is reported without loading the libraries.
     from distlog.mirror.connecting import SourceLogin
     from distlog.mirror.mirror import Mirror
-    from distlog.mirror.positions import PositionReader
-    from distlog.mirror.reader import SourceReader, consumer_settings
-    from distlog.mirror.source import TIMEOUT_S as SOURCE_TIMEOUT_S
-    from distlog.mirror.source import KafkaSource
+    from distlog.mirror.source_clients import SourceOpener
     from distlog.mirror.target import TIMEOUT_S
 
     properties = read_properties(namespace.source_config) if namespace.source_config else {}
     login = SourceLogin(namespace.source, properties, namespace.source_token_command)
     registry = _registry_of(namespace)
-    asking = ThreadWorker("mirror-source")
-    reading = ThreadWorker("mirror-reader")
-    admin = await asking.submit(login.admin)
-    positions = PositionReader(partial(login.consumer, {}), SOURCE_TIMEOUT_S)
-    source = KafkaSource(admin, positions, login.explain, asking, ThreadWorker("mirror-groups"))
-    if registry:
-        await asking.submit(registry.subjects)
-    codec = CODEC_NAMES.index(namespace.compression)
-
-    def new_consumer(changes: Mapping[str, object]) -> object:
-        return login.consumer({**consumer_settings(properties), **changes})
-
-    reader = await reading.submit(SourceReader, new_consumer, login.explain, reading, codec)
+    opener = SourceOpener(login, properties, CODEC_NAMES.index(namespace.compression))
+    kafka = await opener.open()
     try:
+        if registry:
+            await ThreadWorker("mirror-registry").submit(registry.subjects)
         async with connected(namespace, timeout_s=TIMEOUT_S) as client:
             copy_schemas = partial(_copy_schemas, client, registry, report)
-            mirror = Mirror(client, source, reader, copy_schemas, options, SystemClock(), report)
+
+            def new_mirror() -> Mirror:
+                clock = SystemClock()
+                return Mirror(
+                    client, kafka.source, kafka.reader, copy_schemas, options, clock, report
+                )
+
+            mirror = new_mirror()
             await mirror.check_clusters()
             if namespace.dry_run:
                 return await _preview(mirror, registry)
-            async with progress(mirror.status):
-                if namespace.promote:
-                    if registry is None:
-                        report.say(NO_SCHEMAS)
+            if namespace.promote:
+                if registry is None:
+                    report.say(NO_SCHEMAS)
+                async with progress(mirror.status):
                     return await _promote(mirror, has_schemas=registry is not None)
-                await mirror.run()
-                return 0
+            while True:
+                async with progress(mirror.status):
+                    renewed = await mirror.run_until(opener.open_renewed(kafka, report))
+                report.say("the TLS files of the source have changed: going on with the new ones")
+                await kafka.close()
+                kafka = renewed
+                mirror = new_mirror()
     finally:
-        await asyncio.wait([reader.close(), source.close()], timeout=CLOSE_TIMEOUT_S)
+        await kafka.close()
 
 
 async def _preview(mirror: Mirror, registry: SourceRegistry | None) -> int:

@@ -18,6 +18,7 @@ messages call "here".
     schema_ids.py  skips the ids that a failover may have lost
     native.py      calls librdkafka's C API: positions.py for groups, topic_ids.py for topics
     connecting.py  logs in at the source
+    source_clients.py opens the Kafka clients, and again when their certificate is renewed
 
 Invariants:
 

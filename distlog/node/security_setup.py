@@ -80,31 +80,38 @@ class Networks:
 
 
 def networks_of(config: ServeConfig, credentials: Credentials | None) -> Networks:
-    """Return encrypted networks, or plain ones if there are no credentials."""
+    """Return encrypted networks, or plain ones if there are no credentials.
+
+    Their connections end with their certificates, as long as `credentials.watch` runs.
+    """
     if credentials is None:
         return Networks(TcpNetwork(), TcpNetwork(), TcpNetwork(), TcpNetwork())
     clock = SystemClock()
     kafka_needs_certificates = config.kafka_client_certificates == REQUIRED
     console_needs_certificates = config.console_client_certificates == REQUIRED
-    return Networks(
-        peers=TlsNetwork(
-            TcpNetwork(), credentials.peer_context, clock, peer_name=config.tls_peer_name
-        ),
-        monitoring=TlsNetwork(TcpNetwork(), lambda _: credentials.http_context(), clock, what=HTTP),
-        kafka=TlsNetwork(
-            TcpNetwork(),
-            lambda _: credentials.kafka_context(needs_certificates=kafka_needs_certificates),
-            clock,
-            what=KAFKA,
-            handshake_count_max=KAFKA_HANDSHAKE_COUNT_MAX,
-        ),
-        console=TlsNetwork(
-            TcpNetwork(),
-            lambda _: credentials.http_context(needs_certificates=console_needs_certificates),
-            clock,
-            what=CONSOLE,
-        ),
+    peers = TlsNetwork(
+        TcpNetwork(), credentials.peer_context, clock, peer_name=config.tls_peer_name
     )
+    monitoring = TlsNetwork(TcpNetwork(), lambda _: credentials.http_context(), clock, what=HTTP)
+    kafka = TlsNetwork(
+        TcpNetwork(),
+        lambda _: credentials.kafka_context(needs_certificates=kafka_needs_certificates),
+        clock,
+        what=KAFKA,
+        handshake_count_max=KAFKA_HANDSHAKE_COUNT_MAX,
+    )
+    console = TlsNetwork(
+        TcpNetwork(),
+        lambda _: credentials.http_context(needs_certificates=console_needs_certificates),
+        clock,
+        what=CONSOLE,
+    )
+    # An expiry spares the peers, so that a forgotten renewal does not stop the cluster.
+    credentials.peer_authority_dropped.append(peers.end_certified)
+    for network in (monitoring, kafka, console):
+        credentials.authority_dropped.append(network.end_certified)
+        credentials.polled.append(network.end_expired)
+    return Networks(peers, monitoring, kafka, console)
 
 
 def security_counters(

@@ -6,13 +6,11 @@ The console's flags are absent, because only shard 0 serves HTTP.
 
 from __future__ import annotations
 
-from functools import lru_cache, partial
 from hashlib import sha256
 
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.node.config import ServeConfig
 from distlog.node.config.table import REQUIRED
-from distlog.security.certificates import is_signed_by
 from distlog.security.tls import Credentials
 from distlog.server.common.authorization import Authorization
 from distlog.server.grpc.relaying.rights import RelaySettings
@@ -22,8 +20,6 @@ NONE = "none"
 END_OF_CERTIFICATE = "-----END CERTIFICATE-----"
 # A node takes relayed calls only from nodes that agree in the flags with these beginnings.
 ACCESS_FLAGS = ("--acl-", "--oidc-", "--allow-anonymous")
-# The most client certificates whose check a node remembers.
-CHAIN_COUNT_MAX = 256
 
 
 def shared_settings(
@@ -108,17 +104,12 @@ class CurrentRelaySettings:
         credentials = self._credentials
         texts = shared_settings(config, self._authorization, credentials, self._log)
         authorities = _certificates(credentials.identity.authorities if credentials else b"")
-        still_trusts = None
-        if credentials is not None and credentials.has_dropped_authority:
-            check = partial(is_signed_by, credentials.identity.authorities)
-            still_trusts = lru_cache(CHAIN_COUNT_MAX)(check)
         return RelaySettings(
             node_id=config.node_id,
             is_on=config.relay_calls,
             needs_certificates=credentials is not None and config.client_certificates == REQUIRED,
             allows_plaintext_passwords=config.insecure_passwords,
             authorities=frozenset(sha256(each.encode()).hexdigest() for each in authorities),
-            still_trusts=still_trusts,
             access_settings={flag: texts[flag] for flag in texts if flag.startswith(ACCESS_FLAGS)},
         )
 

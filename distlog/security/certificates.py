@@ -352,15 +352,10 @@ def _check_signed(
     raise ConfigurationInvalid(CERT, problem)
 
 
-def is_signed_by(authorities: bytes, chain: bytes) -> bool:
-    """Tell whether a chain that TLS has accepted ends at one of the authorities.  Both are PEM."""
-    try:
-        own, *others = x509.load_pem_x509_certificates(chain)
-        # A client may send any certificates after its own.
-        signers = [each for each in others if _is_authority(each)]
-    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension):
-        return False
-    return _ends_at([own, *signers], x509.load_pem_x509_certificates(authorities))
+def is_signed_by(authorities: bytes, der: bytes) -> bool:
+    """Tell whether one of the authorities, in PEM, has itself signed a readable certificate."""
+    certificate = x509.load_der_x509_certificate(der)
+    return _ends_at([certificate], x509.load_pem_x509_certificates(authorities))
 
 
 def _ends_at(chain: Sequence[x509.Certificate], authorities: Sequence[x509.Certificate]) -> bool:

@@ -12,6 +12,7 @@ import logging
 import ssl
 from collections.abc import Callable
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 from distlog.base.addresses import far_end_text
 from distlog.base.runtime import Clock, Network
@@ -115,6 +116,10 @@ class TlsNetwork:
         # Number of handshakes, and of failed ones by reason.
         self.handshake_count = 0
         self.failures = dict.fromkeys(FAILURES, 0)
+        # The connections with a certificate, and its expiry in seconds of Unix time.
+        self._certified: WeakKeyDictionary[TlsTransport, float] = WeakKeyDictionary()
+        # How often `end_certified` was called.
+        self._ending_count = 0
 
     async def listen(
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
@@ -150,6 +155,26 @@ class TlsNetwork:
         if certificate is None:
             return "it has shown no certificate"
         return peer_name_problem(self._peer_name, names_in(certificate), node_id)
+
+    # --- Ending connections ---
+
+    def end_expired(self) -> None:
+        """End the connections whose certificates have expired."""
+        now_s = self._clock.wall_ms() / 1000
+        expired = [each for each, expires_at_s in self._certified.items() if expires_at_s < now_s]
+        for transport in expired:
+            del self._certified[transport]
+            if not transport.is_closing():
+                address = far_end_text(transport.get_extra_info("peername"))
+                self._log_throttled(logging.INFO, address, "its certificate has expired")
+            transport.abort()
+
+    def end_certified(self) -> None:
+        """End all connections with a certificate, also those whose handshake is still running."""
+        self._ending_count += 1
+        for transport in list(self._certified):
+            transport.abort()
+        self._certified.clear()
 
     # --- Incoming connections ---
 
@@ -192,9 +217,14 @@ class TlsNetwork:
     ) -> None:
         """Do the handshake, and pass the connection to its protocol.  Raises OSError."""
         self.handshake_count += 1
+        ending_count = self._ending_count
         try:
             secured, early = await _handshake(raw, context, host)
-            self._check_resumed(secured, raw)
+            expires_at_s = _expiry_s(secured)
+            if expires_at_s is not None and ending_count != self._ending_count:
+                raw.abort()
+                raise ConnectionAbortedError("the authorities have changed during the handshake")
+            self._check_resumed(expires_at_s, raw)
         except BaseException as error:
             reason = CLOSED
             if isinstance(error, OSError):
@@ -204,20 +234,20 @@ class TlsNetwork:
         assert raw.transport is not None
         protocol = protocol_factory()
         secured.set_protocol(protocol)
-        protocol.connection_made(TlsTransport(secured, raw.transport))
+        transport = TlsTransport(secured, raw.transport)
+        if expires_at_s is not None:
+            self._certified[transport] = expires_at_s
+        protocol.connection_made(transport)
         if early.data:
             feed(protocol, bytes(early.data))
 
-    def _check_resumed(self, secured: asyncio.Transport, raw: _UnsecuredConnection) -> None:
+    def _check_resumed(self, expires_at_s: float | None, raw: _UnsecuredConnection) -> None:
         """Close a resumed session whose certificate has expired meanwhile, and raise OSError.
 
         Python cannot turn off the session cache of TLS 1.2, and OpenSSL does not verify the
         certificate again.
         """
-        tls = secured.get_extra_info("ssl_object")
-        certificate = tls.getpeercert() if tls.session_reused else None
-        now_s = self._clock.wall_ms() / 1000
-        if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < now_s:
+        if expires_at_s is not None and expires_at_s < self._clock.wall_ms() / 1000:
             raw.abort()
             error = ssl.SSLCertVerificationError()
             error.verify_message = "certificate has expired"
@@ -259,6 +289,12 @@ async def _handshake(
         transport.abort()
         raise ConnectionResetError("the other end closed the connection")
     return secured, early
+
+
+def _expiry_s(secured: asyncio.Transport) -> float | None:
+    """Return when the other end's certificate expires, in Unix time; None if it has shown none."""
+    certificate = secured.get_extra_info("ssl_object").getpeercert()
+    return ssl.cert_time_to_seconds(certificate["notAfter"]) if certificate else None
 
 
 class TlsTransport(asyncio.Transport):

@@ -26,7 +26,6 @@ ALTERNATIVE_NAMES = "x509_subject_alternative_name"
 ADDRESSES = "peer_ip"
 COMMON_NAME = "x509_common_name"
 CERTIFICATE = "x509_pem_cert"
-CHAIN = "x509_pem_cert_chain"
 TRANSPORT = "transport_security_type"
 # The Kafka port and the console pass this property in place of the certificate.
 WHOLE_SUBJECT = "whole_subject"

@@ -3,9 +3,12 @@
     files -> CertificateSet -> contexts for peers and HTTP
                             -> credentials for gRPC, which asks for new ones at every connection
 
-The certificates are reloaded when their files change.  Open connections keep their certificates,
-and new connections use the newest.  If a file becomes invalid, the old certificates stay in use,
-and the log reports the problem until the file is valid again.
+The certificates are reloaded when their files change.  New connections use the newest.  If a file
+becomes invalid, the old certificates stay in use, and the log reports the problem until the file is
+valid again.
+
+TLS checks a certificate only in the handshake.  So the ports end a client's connection when its
+certificate expires, and all connections with certificates when a reload drops an authority.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from dataclasses import dataclass
 import grpc
 from cryptography.x509 import load_pem_x509_certificates
 
+from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
 from distlog.errors import ConfigurationInvalid
@@ -95,8 +99,11 @@ class Credentials:
         # How many times new files were applied, and refused.
         self.renewed_count = 0
         self.refused_count = 0
-        # Whether open connections may rest on an authority that the node no longer trusts.
-        self.has_dropped_authority = False
+        # Notified after each check of the files.
+        self.polled: Listeners[[]] = Listeners()
+        # Notified after a reload that has dropped any authority, and an authority of nodes.
+        self.authority_dropped: Listeners[[]] = Listeners()
+        self.peer_authority_dropped: Listeners[[]] = Listeners()
 
     # --- Reload ---
 
@@ -106,6 +113,7 @@ class Credentials:
             self.warn()
             await asyncio.sleep(POLL_INTERVAL_S)
             self.refresh()
+            self.polled.notify()
 
     def refresh(self) -> None:
         """Reload the files if they have changed or a reload is due, once two checks agree."""
@@ -114,7 +122,7 @@ class Credentials:
         self._seen = found
         if is_settled and found != self._stamps:
             self.read_again()
-        elif is_settled and self._now_s() >= self._due_at_s:
+        elif is_settled and self.now_s() >= self._due_at_s:
             self._read_again(is_retry=True)
 
     def read_again(self) -> bool:
@@ -139,19 +147,25 @@ class Credentials:
         if loaded.identity != self._loaded.identity:
             self.renewed_count += 1
             self._throttle.forget()
-            kept = load_pem_x509_certificates(loaded.identity.authorities)
-            if not set(load_pem_x509_certificates(self.identity.authorities)) <= set(kept):
-                self.has_dropped_authority = True
+            before = self.identity
             self._loaded = loaded
             logger.info(
                 "certificates renewed names=%s valid_s=%d",
                 ",".join(loaded.identity.names),
                 self.seconds_until_expiry(),
             )
+            self._announce_drops(before)
         return True
 
+    def _announce_drops(self, before: CertificateSet) -> None:
+        if _lacks_any(self.identity.authorities, before.authorities):
+            logger.info("an authority is no longer trusted, so clients must connect again")
+            self.authority_dropped.notify()
+        if _lacks_any(self.identity.peer_authorities, before.peer_authorities):
+            self.peer_authority_dropped.notify()
+
     def _refused(self, problem: str, *, is_retry: bool) -> None:
-        self._due_at_s = self._now_s() + RETRY_INTERVAL_S
+        self._due_at_s = self.now_s() + RETRY_INTERVAL_S
         if is_retry and problem == self._problem:
             return
         self._problem = problem
@@ -166,7 +180,7 @@ class Credentials:
     def warn(self) -> None:
         """Warn once a day about a certificate that expires soon, or has expired."""
         identity = self.identity
-        now_s = self._now_s()
+        now_s = self.now_s()
         authorities = " or ".join(filter(None, (self._paths.ca, self._paths.peer_ca)))
         files = (
             (identity.warns_at_s, identity.expires_at_s, self._paths.cert),
@@ -215,9 +229,13 @@ class Credentials:
         """Return how many times new files were applied, and how many times they were refused."""
         return {"taken": self.renewed_count, "refused": self.refused_count}
 
+    def now_s(self) -> float:
+        """Return the time by which certificates expire, in seconds of Unix time."""
+        return self._clock.wall_ms() / 1000
+
     def seconds_until_expiry(self) -> float:
         """Return the certificate's remaining lifetime for the metric; negative once expired."""
-        return self.identity.expires_at_s - self._now_s()
+        return self.identity.expires_at_s - self.now_s()
 
     # --- Contexts and credentials ---
 
@@ -231,14 +249,19 @@ class Credentials:
                 one; gRPC has no optional certificates.
         """
         given = self._loaded.identity
+        given_at_s = self._clock.monotonic()
 
         def newest() -> grpc.ServerCertificateConfiguration | None:
             # Threads of gRPC call this for every connection.
-            nonlocal given
+            nonlocal given, given_at_s
             identity = self._loaded.identity
-            if identity is given:
+            now_s = self._clock.monotonic()
+            # gRPC resumes a session without a look at its certificate, which may have expired.
+            # A new configuration makes all earlier sessions invalid.
+            if identity is given and now_s - given_at_s < POLL_INTERVAL_S:
                 return None
             given = identity
+            given_at_s = now_s
             return server_configuration(identity)
 
         return grpc.dynamic_ssl_server_credentials(
@@ -273,14 +296,11 @@ class Credentials:
 
     # --- Reading the files ---
 
-    def _now_s(self) -> float:
-        return self._clock.wall_ms() / 1000
-
     def _file_stamps(self) -> tuple[FileStamp | None, ...]:
         return tuple(self._files.stamp(path) for path in self._paths.all)
 
     def _read(self) -> _TlsContexts:
-        identity = read_identity(self._paths, self._files, self._now_s(), (SERVER, CLIENT))
+        identity = read_identity(self._paths, self._files, self.now_s(), (SERVER, CLIENT))
         problem = self._node_problem(identity.names)
         if problem is not None:
             problem = f"other nodes would refuse this node with {self._paths.cert}: {problem}"
@@ -338,6 +358,12 @@ class Credentials:
                 CERT, f"{self._paths.cert} cannot be used: {str(problem).lower().replace('_', ' ')}"
             ) from None
         return context
+
+
+def _lacks_any(certificates: bytes, others: bytes) -> bool:
+    """Tell whether `certificates` lack one of `others`.  Both are PEM."""
+    kept = load_pem_x509_certificates(certificates)
+    return any(each not in kept for each in load_pem_x509_certificates(others))
 
 
 def server_configuration(identity: CertificateSet) -> grpc.ServerCertificateConfiguration:

@@ -6,7 +6,6 @@ Other callers still get each page, without the names.  A refusal would look like
 from __future__ import annotations
 
 import logging
-import ssl
 
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
@@ -61,14 +60,14 @@ class Scrapers:
         return False
 
     def _is_node(self, certificate: bytes) -> bool:
-        if peer_name_problem(self._peer_name, names_in(certificate), None) is not None:
+        names = names_in(certificate)
+        if not names or peer_name_problem(self._peer_name, names, None) is not None:
             return False
         identity = self._credentials.identity
         if identity.peer_authorities == identity.authorities:
             return True
         # An authority for clients could sign the name of a node too.
-        pem = ssl.DER_cert_to_PEM_cert(certificate).encode()
-        return is_signed_by(identity.peer_authorities, pem)
+        return is_signed_by(identity.peer_authorities, certificate)
 
     def _knows_rules(self) -> bool:
         """Tell whether the node has any rules to go by.  A new one may learn topics before them."""

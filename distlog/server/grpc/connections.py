@@ -38,6 +38,17 @@ class ConnectionWatch:
         self._server_ids = sorted(_server_ids())[-server_count:]
         self._task: asyncio.Task[None] | None = None
 
+    @property
+    def is_supported(self) -> bool:
+        """Whether gRPC lists and describes its connections."""
+        return bool(self._server_ids) and hasattr(cygrpc, "channelz_get_socket")
+
+    def socket_ids(self) -> Iterator[list[int]]:
+        """Yield the ids of all connections, page by page."""
+        if self.is_supported:
+            for server_id in self._server_ids:
+                yield from _pages(_list_sockets(server_id), "socketRef", "socketId")
+
     def start(self) -> None:
         if self._server_ids:
             self._task = asyncio.get_running_loop().create_task(self._poll_for_ever())

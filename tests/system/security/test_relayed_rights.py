@@ -59,9 +59,17 @@ async def start_and_connect(cluster):
         lists = [await cluster.servers(node_id) for node_id in cluster.nodes]
         return all(lists) and all(each.connected for servers in lists for each in servers)
 
+    async def know_rules():
+        codes = []
+        for node_id in cluster.nodes:
+            async with cluster.channel(node_id) as channel:
+                codes.append(await ClusterStub(channel).WhoAmI(log_pb2.WhoAmIRequest()).code())
+        return grpc.StatusCode.UNAVAILABLE not in codes
+
     cluster.start()
     await cluster.all_ready()
     await until(are_connected, "all nodes are connected")
+    await until(know_rules, "all nodes know the rules")
     async with cluster.channel("n1") as first:
         cluster_id = (await outcome(first, "GetServers", "")).cluster_id
 
@@ -135,14 +143,21 @@ async def test_weaker_entry_lends_no_certificate(make_cluster, tmp_path):
         assert "--client-certificates" in await not_relayed(who(lax, "n1"))
         assert "n3 trusts an authority" in await not_relayed(who(stranger, "n1"))
 
-        async def has_reloaded():
-            return "certificates renewed" in cluster["n3"].says()
+        async def outcomes():
+            found = []
+            for channel in (stranger, known):
+                try:
+                    found.append((await who(channel, "n1")).subject)
+                except grpc.aio.AioRpcError as error:
+                    found.append(error.code())
+            return found
+
+        async def has_dropped():
+            return await outcomes() == [grpc.StatusCode.UNAVAILABLE, "alice"]
 
         concatenate(both, pki.ca)
         cluster["n3"].signal(signal.SIGHUP)
-        await until(has_reloaded, "n3 drops the other authority")
-        assert "no longer in --tls-ca" in await not_relayed(who(stranger, "n1"))
-        assert (await who(known, "n1")).subject == "alice"
+        await until(has_dropped, "n3 shuts out only the clients of the other authority")
 
 
 async def test_target_checks_logins(make_cluster, tmp_path):

@@ -6,7 +6,7 @@ certificate, address and encryption: a member can change the replicated state an
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from distlog.api import login
@@ -36,9 +36,6 @@ class RelaySettings:
     allows_plaintext_passwords: bool = False
     # A digest of each authority whose clients the node admits.
     authorities: frozenset[str] = frozenset()
-    # Tells whether one of these has signed a client's chain.  None unless the node has dropped an
-    # authority, whose clients may still be connected.
-    still_trusts: Callable[[bytes], bool] | None = None
     # A text for each flag that must be equal at entry and target.
     access_settings: dict[str, str] = field(default_factory=dict)
 
@@ -56,9 +53,6 @@ class RelaySettings:
             raise NotRelayed(
                 f"{self.node_id} has no TLS, and passes a login on only with --insecure-passwords"
             )
-        chain = subject.certificate_of(auth_context) + b"".join(auth_context.get(subject.CHAIN, ()))
-        if chain and self.still_trusts is not None and not self.still_trusts(chain):
-            raise NotRelayed(f"the client's authority is no longer in --tls-ca of {self.node_id}")
         return {name: list(auth_context[name]) for name in PROPERTIES if name in auth_context}
 
     def admit(self, opening: Opening, entry: str) -> AuthContext:
