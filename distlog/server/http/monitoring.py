@@ -6,7 +6,6 @@ With TLS, some pages need a client certificate, and have a second version withou
 from __future__ import annotations
 
 import logging
-import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
@@ -99,7 +98,8 @@ class MonitoringApp:
         else:
             if self._catch_up is not None:
                 await self._catch_up()
-            page = self._page(scope["path"], tls)
+            certificate = None if tls is None else tls.getpeercert(True)
+            page = self._page(scope["path"], certificate, is_encrypted=tls is not None)
         headers["content-type"] = page.content_type
         await Response(page.body, page.status, headers)(scope, receive, send)
 
@@ -109,13 +109,12 @@ class MonitoringApp:
             return ""
         return host_problem(header, self.host_names)
 
-    def _page(self, path: str, tls: ssl.SSLObject | None) -> Page:
+    def _page(self, path: str, certificate: bytes | None, *, is_encrypted: bool) -> Page:
         make = self._pages.get(path)
         if make is None:
             return text_page(f"no such page; use one of {', '.join(self._pages)}", 404)
         guarded = self._guarded
-        if tls is not None and guarded is not None and path in guarded.without_names:
-            certificate = tls.getpeercert(True)
+        if is_encrypted and guarded is not None and path in guarded.without_names:
             if certificate is None:
                 return text_page(CERTIFICATE_NEEDED, 403)
             if not guarded.may_see_names(certificate):
