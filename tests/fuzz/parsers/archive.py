@@ -72,7 +72,10 @@ def archive_parsers() -> list[Parser[Any]]:
         ),
         Parser(
             "heartbeat of a leader",
-            [b'{"leader":"n1 at host:8400","number":7,"interval_s":60.0,"seen":["1-a","2-b"]}  '],
+            [
+                b'{"leader":"n1 at host:8400","number":7,"interval_s":60.0,"seen":["1-a","2-b"],'
+                b'"term":3,"commit_index":90}  '
+            ],
             parse_heartbeat,
             (),
             changed_bytes,

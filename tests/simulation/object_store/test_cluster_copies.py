@@ -439,7 +439,29 @@ def test_copy_spares_a_stopped_original(seed):
     run_stopped_original(seed)
 
 
-def test_copy_deletes_objects_without_the_record_of_the_fork(monkeypatch):
+@pytest.mark.parametrize("sign", ["term", "commit index"])
+def test_copy_without_tiered_topics_notices_its_original_at_once(sign):
+    store = FaultyStore()
+    # With durability OS, a leader's first heartbeats have no commit index.
+    durability = Durability.OS if sign == "term" else Durability.FSYNC
+
+    async def story(original):
+        await wait_for_leader(original)
+        copy = copy_of(original, durability)
+        if sign == "term":
+            await restart_leader(original, 0)
+        await created(original, 10)
+        await asyncio.sleep(2)
+        await original.stop_all()
+        await copy.start()
+        await asyncio.sleep(0.5)
+        assert reports(copy) == ["n1 at n1:8400"]
+        assert heartbeats_in(store)[-1].endswith("/heartbeats/forked")
+
+    simulated(story, store, durabilities=[durability])
+
+
+def test_copy_deletes_objects_unless_it_reports_the_fork(monkeypatch):
     monkeypatch.setattr(heartbeats.Heartbeats, "_report_copies", lambda _self, _found: None)
     with pytest.raises(AssertionError, match="the copy has deleted objects"):
         run_stopped_original(1)
