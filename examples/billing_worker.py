@@ -8,7 +8,7 @@ from distlog.errors import PartitionNotAssigned
 with SyncClient() as log:
     # A transaction that commits offsets writes to shard 0.
     log.create_topic("bills", shards=[0], exist_ok=True)
-    with log.consume("purchases", group="billing") as purchases:
+    with log.consume("purchases", group="billing", auto_commit=False) as purchases:
         for purchase in purchases:
             # PartitionNotAssigned: another worker has taken this purchase over.
             with suppress(PartitionNotAssigned), log.transaction(purchases) as t:

@@ -32,7 +32,7 @@ class GroupOptions(TypedDict, total=False):
 
     Attributes:
         auto_commit: Whether offsets are committed in the background, as by default.  With False,
-            only `commit` commits them.
+            only `commit` and transactions commit them.  The first transaction sets it to False.
         commit_interval_s: The interval of these commits; by default 1 s.  After a crash, the
             records of one interval are read again.
         session_timeout_s: If the cluster does not hear from the program for this long, its

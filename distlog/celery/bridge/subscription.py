@@ -131,8 +131,11 @@ class Subscription:
             return
         self._notify()
         match request.action, self._source:
-            case Action.ACCEPT_LATE, QueueSession() as session if isinstance(job, Job):
-                session.settle(job, ACCEPTED, may_linger=True)
+            case Action.ACCEPT | Action.ACCEPT_LATE, QueueSession() as session if isinstance(
+                job, Job
+            ):
+                # Unlike `accept`, this waits for no producer: Celery's events are no results.
+                session.settle(job, ACCEPTED, may_linger=request.action is Action.ACCEPT_LATE)
             case Action.ACCEPT | Action.ACCEPT_LATE, _:
                 job.accept()
             case Action.REQUEUE, _:

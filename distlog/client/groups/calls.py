@@ -112,6 +112,8 @@ class Groups:
         generation: int,
         offsets: Mapping[TopicPartition, int],
         deadline: Deadline,
+        *,
+        only_forward: bool = True,
     ) -> Mapping[TopicPartition, DistlogError]:
         """Commit offsets; return the refused partitions with their errors.
 
@@ -121,7 +123,7 @@ class Groups:
             group=group,
             member_id=member_id,
             generation=generation,
-            only_forward=True,
+            only_forward=only_forward,
             offsets=[
                 log_pb2.GroupOffset(topic=topic, partition=partition, offset=offset)
                 for (topic, partition), offset in offsets.items()

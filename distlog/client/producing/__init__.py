@@ -7,6 +7,7 @@
                               +------------+--> UnacknowledgedRecords (`results/`)
 
     producer, intake      take records from the program; `partitioning` chooses their partitions
+    lines                 keep the order of the calls that must wait
     window, sender        cut blocks, number them, and send them again after a broken stream
     pipeline, opening     get the producer's identity, and decide what a failure means
     pages                 hold each record's outcome, for `futures` and `sync_future`
@@ -17,7 +18,7 @@ A producer's record has these states:
 
     (in the intake) --> in an open block --> cut <--> in flight --> acknowledged
            |                    |             |           |
-           '--------------------+-------------+-----------+--> failed --> handled
+           '--------------------+-------------+-----------+--> failed
 
 A producer ends in one of four ways:
 
@@ -28,11 +29,12 @@ A producer ends in one of four ways:
     drop      `give_up`, or a closing client    no        are logged
 
 The client's event loop owns all state.  Other threads only add to an intake, use pages, read the
-backlog, and note receipts, retries, turned-down calls and the ends of inputs.  Signal handlers may
+backlog, and note received failures, turned-down calls and the ends of inputs.  Signal handlers may
 do that too: the event loop waits only for one lock, which is reentrant, and only after a failure.
 
 Invariants:
 
+- A call or a record in the intake waits only for those with lower serials, so none waits for ever.
 - A block that the log may hold keeps its identity and its sequence, so no retry writes it twice.
 - A record's serial is in the intake, a block or a loss until the record is acknowledged.  The next
   place takes the serial before the previous one drops it.

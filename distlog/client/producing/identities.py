@@ -70,6 +70,8 @@ class ProducerIdentity:
     record_size_max: int = 0
     # The id of that topic; 0: unknown.
     topic_id: int = 0
+    # Whether the node has said that this topic does not exist.
+    topic_is_missing: bool = False
     # The next sequence, by topic and partition.
     sequences: Counter[tuple[str, int]] = field(default_factory=Counter)
 
@@ -317,4 +319,5 @@ async def open_identity(
         answer.attributes_known,
         answer.producer_byte_rate,
         answer.record_size_max,
+        topic_is_missing=answer.topic_is_missing,
     )

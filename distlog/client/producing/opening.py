@@ -42,7 +42,7 @@ TURN_S = 2.0
 async def open_for_topic(
     routing: Routing, topic: str, partition: int | None, producer_id: int, deadline: Deadline
 ) -> tuple[ProducerIdentity, Sequence[int]]:
-    """Return a new identity, and the shard of each partition.
+    """Return a new identity, and the shard of each partition.  Raises TopicNotFound.
 
     Args:
         partition: The only partition that the producer writes to; None for all.
@@ -53,6 +53,8 @@ async def open_for_topic(
         raise ProducerUnknown(producer_id)
     if not routing.shards.by_number:
         identity = await open_identity(routing, producer_id, deadline, topic=topic)
+        if identity.topic_is_missing:
+            raise TopicNotFound(topic or DEFAULT_TOPIC)
         if not routing.shards.by_number:
             return identity, (CONTROLLER,) * identity.partition_count
         # The response has shown that the cluster has gained a shard.
@@ -78,11 +80,7 @@ async def has_lost_home(routing: Routing, producer_id: int) -> bool:
 async def _shards_of(
     routing: Routing, topic: str, partition: int | None, deadline: Deadline
 ) -> Sequence[int]:
-    try:
-        shards = await shards_to_call(routing, topic, deadline, age_max_s=0)
-    except TopicNotFound:
-        # As without shards, only the first record fails.
-        return (CONTROLLER,)
+    shards = await shards_to_call(routing, topic, deadline, age_max_s=0)
     if partition is not None and partition < len(shards):
         # The producer needs no other shard.
         return (shards[partition],) * len(shards)

@@ -5,8 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
+from distlog import SyncClient
 from distlog.errors import DistlogError
 from tests.compat.programs.surroundings import FAILING, Fault, program
+from tests.support.doomed_producers import doomed_sync_producer
 
 after_refusal = partial(program, Fault.REFUSED_ONCE)
 after_outage = partial(program, Fault.OUTAGE)
@@ -87,21 +89,19 @@ async def beside_consumer_task(run, together=asyncio.gather):
     await together(consume(), serve())
 
 
-refused_task = after_refusal("untouched")(in_task)
-refused_task_queue = after_refusal("untouched")(partial(in_task, is_queue=True))
-refused_thread = after_refusal("untouched")(in_thread)
-outage_thread = after_outage("untouched")(in_thread)
-outage_beside_consumer_task = after_outage("untouched")(beside_consumer_task)
-outage_in_task_group = after_outage("untouched")(
-    partial(beside_consumer_task, together=in_task_group)
-)
-# The consumer's own task has opened the producer, so these requests look like its helpers.
+refused_task = after_refusal("repeats")(in_task)
+refused_task_queue = after_refusal("repeats")(partial(in_task, is_queue=True))
+refused_thread = after_refusal("repeats")(in_thread)
+outage_thread = after_outage("ends")(in_thread)
+outage_beside_consumer_task = after_outage("ends")(beside_consumer_task)
+outage_in_task_group = after_outage("ends")(partial(beside_consumer_task, together=in_task_group))
 outage_task = after_outage("ends")(in_task)
 outage_task_queue = after_outage("ends")(partial(in_task, is_queue=True))
-outage_nobody_waits = after_outage("ends")(partial(in_task, waits=False))
+outage_nobody_waits = after_outage("repeats")(partial(in_task, waits=False))
 
 
-@after_refusal("untouched")
+# This request fails at each delivery of the input.
+@after_refusal("ends")
 def request_shares_the_loops_producer(run):
     def serve():
         with suppress(DistlogError):
@@ -114,7 +114,7 @@ def request_shares_the_loops_producer(run):
                 server.submit(serve).result()
 
 
-@after_refusal("untouched")
+@after_refusal("ends")
 async def requests_call_a_stopped_producer(run):
     async def serve():
         while True:
@@ -123,7 +123,7 @@ async def requests_call_a_stopped_producer(run):
                 with suppress(DistlogError):
                     await (await stopping.produce(b"request"))
 
-    stopping = await run.log.producer("missing")
+    stopping = await run.doomed()
     serving = asyncio.create_task(serve())
     async with run.group() as records:
         async for record in records:
@@ -132,3 +132,13 @@ async def requests_call_a_stopped_producer(run):
             if run.seen[record.value] == 3:
                 break
     serving.cancel()
+
+
+@after_refusal("untouched")
+def requests_have_their_own_client(run):
+    with SyncClient(run.address) as other, run.group() as records:
+        producer = doomed_sync_producer(other, f"{run.name}.missing")
+        for record in records:
+            if run.pick(record) is run.bad:
+                producer.produce(b"request").exception()
+        producer.abort()

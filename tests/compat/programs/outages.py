@@ -143,7 +143,7 @@ def forward_or_retry(run, record):
         run.forward(record)
 
 
-@expect("kept in one start")
+@expect("kept")
 def retries_with_new_producer(run):
     with run.group() as records:
         for record in records:
@@ -151,18 +151,35 @@ def retries_with_new_producer(run):
 
 
 @expect("kept in one start")
+def retries_and_commits(run):
+    with run.group() as records:
+        for record in records:
+            forward_or_retry(run, record)
+            records.commit()
+
+
+@expect("kept in one start")
+def handler_retries_and_accepts(run):
+    def handle(job):
+        forward_or_retry(run, job)
+        job.accept()
+
+    run.queue().run(handle)
+
+
+@expect("kept")
 def handler_retries_with_new_producer(run):
     run.queue().run(partial(forward_or_retry, run), concurrency=3)
 
 
-@expect("kept in one start")
+@expect("kept")
 def helper_retries_with_new_producer(run):
     with run.group() as records, ThreadPoolExecutor(2) as pool:
         for record in records:
             pool.submit(forward_or_retry, run, record).result()
 
 
-@expect("kept in one start")
+@expect("kept")
 async def retries_in_another_task(run):
     async with run.group() as records:
         async for record in records:
@@ -174,7 +191,7 @@ async def retries_in_another_task(run):
                 await asyncio.wait_for(run.aforward(record), 60)
 
 
-@expect("kept in one start")
+@expect("kept")
 async def retries_in_another_task_group(run):
     async def forward(record):
         async with asyncio.TaskGroup() as tasks:
@@ -190,7 +207,7 @@ async def retries_in_another_task_group(run):
                 await forward(record)
 
 
-@expect("kept in one start")
+@expect("kept")
 async def handlers_task_group_retries(run):
     async def forward(job):
         try:
@@ -207,7 +224,7 @@ async def handlers_task_group_retries(run):
     await run.queue().run(handle, concurrency=3)
 
 
-@expect("kept in one start")
+@expect("kept")
 def retries_whole_batch(run):
     def forward(batch):
         for record in batch.records():
@@ -233,7 +250,7 @@ def retries_with_lasting_producer(run):
                 run.wait_for_node()
 
 
-@expect("kept in one start")
+@expect("kept")
 def retries_after_next_of_an_iterator(run):
     with run.group() as records:
         inputs = iter(records)
@@ -242,7 +259,7 @@ def retries_after_next_of_an_iterator(run):
 
 
 def retrying_by(write):
-    @expect("kept in one start")
+    @expect("kept")
     def work(run):
         with run.group() as records:
             for record in records:
@@ -266,7 +283,7 @@ def retries_with_transaction(run, record):
         transaction.produce(run.target, record.value)
 
 
-@expect("goes on", "goes on, unlogged")
+@expect("goes on")
 def park_and_commit(run):
     with run.group() as records:
         for record in records:
@@ -279,7 +296,7 @@ def park_and_commit(run):
                 records.commit()
 
 
-@expect("goes on", "goes on, unlogged")
+@expect("goes on")
 def park_and_accept(run):
     def handle(job):
         try:

@@ -9,11 +9,9 @@ from distlog.errors import DistlogError
 from tests.compat.programs.surroundings import FAILING, Fault, atakes, program, takes
 
 expect = partial(program, Fault.ALWAYS_REFUSED)
-# An explicit commit needs no warning.
-COMMITTED = ("goes on", "goes on, unlogged")
 
 
-@expect("goes on")
+@expect("stops")
 def result(run):
     with run.group() as records:
         for record in records:
@@ -21,6 +19,17 @@ def result(run):
                 run.forward(record)
             except DistlogError:
                 run.park(record)
+
+
+@expect("goes on")
+def result_and_commit(run):
+    with run.group() as records:
+        for record in records:
+            try:
+                run.forward(record)
+            except DistlogError:
+                run.park(record)
+                records.commit()
 
 
 @expect("goes on")
@@ -36,7 +45,7 @@ def producer_for_each_input(run):
                 run.park(record)
 
 
-@expect("goes on")
+@expect("parks twice")
 def queue(run):
     def handle(job):
         try:
@@ -44,10 +53,22 @@ def queue(run):
         except DistlogError:
             run.park(job)
 
+    run.queue(attempts=2).run(handle)
+
+
+@expect("goes on")
+def queue_and_accept(run):
+    def handle(job):
+        try:
+            run.forward(job)
+        except DistlogError:
+            run.park(job)
+            job.accept()
+
     run.queue().run(handle, concurrency=3)
 
 
-@expect("stops")
+@expect("goes on")
 def wrap_future(run):
     async def main():
         with run.group() as records:
@@ -56,11 +77,12 @@ def wrap_future(run):
                     await asyncio.wrap_future(run.send(record))
                 except DistlogError:
                     run.park(record)
+                    records.commit()
 
     asyncio.run(main())
 
 
-@expect("stops")
+@expect("goes on")
 def to_thread_flush(run):
     async def main():
         with run.group() as records:
@@ -70,6 +92,7 @@ def to_thread_flush(run):
                     await asyncio.to_thread(run.flush)
                 except DistlogError:
                     run.park(record)
+                    records.commit()
 
     asyncio.run(main())
 
@@ -123,11 +146,11 @@ def by_flush(run, batch, pool):
 
 
 take_as_completed = after_take(by_futures, "stops")
-take_as_completed_and_commit = after_take(by_futures, *COMMITTED, commits=True)
-take_pool_forward = after_take(by_calls, "goes on")
-take_pool_forward_and_commit = after_take(by_calls, *COMMITTED, commits=True)
+take_as_completed_and_commit = after_take(by_futures, "goes on", commits=True)
+take_pool_forward = after_take(by_calls, "stops")
+take_pool_forward_and_commit = after_take(by_calls, "goes on", commits=True)
 take_pool_sends_loop_flushes = after_take(by_flush, "stops")
-take_pool_sends_loop_flushes_and_commit = after_take(by_flush, *COMMITTED, commits=True)
+take_pool_sends_loop_flushes_and_commit = after_take(by_flush, "goes on", commits=True)
 
 
 @expect("goes on")
@@ -141,122 +164,113 @@ async def async_take_tasks_park(run):
     async with run.group() as records:
         async for batch in atakes(records):
             await asyncio.gather(*map(handle, batch))
+            await records.commit()
 
 
 # --- The ways of asyncio to wait for a result ---
 
 
-def waiting(*outcomes, commits=False):
+def waiting(write):
     """Make a worker of a function that writes one result, and waits for it."""
 
-    def worker_of(write):
-        @expect(*outcomes)
-        async def work(run):
-            async with run.group() as records:
-                async for record in records:
-                    try:
-                        await write(run, record)
-                    except DistlogError:
-                        run.park(record)
-                        if commits:
-                            await records.commit()
+    @expect("goes on")
+    async def work(run):
+        async with run.group() as records:
+            async for record in records:
+                try:
+                    await write(run, record)
+                except DistlogError:
+                    run.park(record)
+                    await records.commit()
 
-        return work
-
-    return worker_of
+    return work
 
 
-@waiting("goes on")
+@waiting
 async def async_waitfor_future(run, record):
     await asyncio.wait_for(await run.send(record), 20)
 
 
-# Before Python 3.12, `wait_for` starts a task.
-@waiting("stops", "goes on")
+@waiting
 async def async_waitfor_produce(run, record):
     await (await asyncio.wait_for(run.send(record), 20))
 
 
-@waiting("stops", "goes on")
+@waiting
 async def async_waitfor_own_flush_helper(run, record):
     await run.send(record)
     await asyncio.wait_for(run.aflush(), 20)
 
 
-@waiting("goes on")
+@waiting
 async def async_waitfor_flush(run, record):
     await run.send(record)
     await asyncio.wait_for(run.bad.flush(), 20)
 
 
-@waiting("goes on")
+@waiting
 async def async_waitfor_whole(run, record):
     await asyncio.wait_for(run.aforward(record), 20)
 
 
-@waiting("goes on")
+@waiting
 async def async_timeout(run, record):
     async with asyncio.timeout(20):
         await run.aforward(record)
 
 
-@waiting("goes on")
+@waiting
 async def async_shield_future(run, record):
     await asyncio.shield(await run.send(record))
 
 
-@waiting("goes on")
+@waiting
 async def async_shield_flush(run, record):
     await run.send(record)
     await asyncio.shield(run.bad.flush())
 
 
-@waiting("goes on")
+@waiting
 async def async_each_as_completed(run, record):
     for each in asyncio.as_completed([await run.send(record)]):
         await each
 
 
-@waiting("goes on")
+@waiting
 async def async_wait(run, record):
     done, _ = await asyncio.wait([await run.send(record)])
     for each in done:
         each.result()
 
 
-@waiting("goes on")
+@waiting
 async def async_gather_futures(run, record):
     await asyncio.gather(await run.send(record))
 
 
-@waiting("goes on")
+@waiting
 async def async_gather_flushes(run, record):
     await run.send(record)
     await asyncio.gather(run.out.flush(), run.bad.flush())
 
 
-@waiting("goes on")
+@waiting
 async def async_gather_whole(run, record):
     await asyncio.gather(run.aforward(record))
 
 
-@waiting(*COMMITTED, commits=True)
-async def async_gather_whole_and_commit(run, record):
-    await asyncio.gather(run.aforward(record))
-
-
-@waiting("stops")
+@waiting
 async def async_gather_produce_then_futures(run, record):
     await asyncio.gather(*await asyncio.gather(run.send(record)))
 
 
-@waiting("stops")
+@waiting
 async def async_gather_produce_then_flush(run, record):
     await asyncio.gather(run.send(record))
     await run.aflush()
 
 
-@waiting("stops")
+@waiting
 async def async_taskgroup_flushes(run, record):
     await run.send(record)
     try:

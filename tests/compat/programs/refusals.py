@@ -92,7 +92,7 @@ async def async_waitfor_anext_retry(run):
 # --- Other threads and tasks write the results ---
 
 
-@expect("skips")
+@expect("kept")
 def pool_map_unread(run):
     with run.group() as records:
         for batch in takes(records):
@@ -100,21 +100,21 @@ def pool_map_unread(run):
                 pool.map(run.forward, batch)
 
 
-@expect("skips")
+@expect("kept")
 def pool_wait(run):
     with run.group() as records, ThreadPoolExecutor(4) as pool:
         for batch in takes(records):
             wait([pool.submit(run.forward, record) for record in batch])
 
 
-@expect("skips")
+@expect("kept")
 def for_pool_wait(run):
     with run.group() as records, ThreadPoolExecutor(4) as pool:
         for record in records:
             wait([pool.submit(run.forward, record)])
 
 
-@expect("skips")
+@expect("kept")
 def queue_pool_wait(run):
     def handle(job):
         wait([pool.submit(run.forward, job)])
@@ -123,8 +123,19 @@ def queue_pool_wait(run):
         run.queue().run(handle)
 
 
-@expect("skips")
+@expect("kept")
 def unseen_thread_with_its_own_producer(run):
+    def forward(record):
+        with run.doomed() if run.pick(record) is run.bad else run.producer() as producer:
+            producer.produce(record.value)
+
+    with run.group() as records, ThreadPoolExecutor(2) as pool:
+        for record in records:
+            wait([pool.submit(forward, record)])
+
+
+@expect("LOST")
+def unread_error_of_an_opening(run):
     def forward(record):
         with run.log.producer(run.pick(record).topic) as producer:
             producer.produce(record.value)
@@ -135,12 +146,29 @@ def unseen_thread_with_its_own_producer(run):
 
 
 @expect("kept")
+def commit_without_flush(run):
+    with run.group() as records:
+        for batch in takes(records):
+            for record in batch:
+                run.send(record)
+            records.commit()
+
+
+@expect("kept")
+def accept_without_flush(run):
+    with run.queue() as jobs:
+        for job in jobs:
+            run.send(job)
+            job.accept()
+
+
+@expect("kept")
 def pool_wait_with_a_stopped_producer(run):
     def forward(record):
         is_stopped = run.pick(record) is run.bad
         (stopped if is_stopped else run.out).produce(record.value).result()
 
-    stopped = run.log.producer("missing")
+    stopped = run.doomed()
     with suppress(DistlogError):
         stopped.produce(b"earlier").result()
     with run.group() as records, ThreadPoolExecutor(4) as pool:
@@ -218,13 +246,13 @@ async def async_writer_task(run):
     await with_writer(run, run.pick)
 
 
-@expect("kept", "skips")
+@expect("kept")
 async def async_writer_task_that_would_die(run):
     def producer_of(record):
         run.pick(record)
         return stopping if run.has_met_fault and run.start_count == 1 else run.out
 
-    stopping = await run.log.producer("missing")
+    stopping = await run.doomed()
     await with_writer(run, producer_of)
 
 

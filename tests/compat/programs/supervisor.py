@@ -59,7 +59,7 @@ def start_once(run):
     async def main():
         async with Client(run.address) as run.log:
             run.out = await run.producer()
-            run.bad = await run.log.producer("missing", stop_on_failure=False)
+            run.bad = await run.doomed(stop_on_failure=False)
             await function(run)
             run.is_done = True
 
@@ -68,7 +68,7 @@ def start_once(run):
         return
     with SyncClient(run.address) as run.log:
         run.out = run.producer()
-        run.bad = run.log.producer("missing", stop_on_failure=False)
+        run.bad = run.doomed(stop_on_failure=False)
         function(run)
         run.is_done = True
 
@@ -103,7 +103,7 @@ def run_outage(node, runs, outage, warnings):
     outage.is_over.set()
 
 
-def outcome_of(run, call, log, warnings):
+def outcome_of(run, call, log):
     if not call.done():
         return "hangs"
     if call.exception() is not None:
@@ -117,9 +117,8 @@ def outcome_of(run, call, log, warnings):
     if not run.is_done:
         return "stops"
     written = {record.value for record in log.consume(run.target, end="latest")}
-    is_logged = warnings.has(repr(run.name), "without a record that failed")
     if written.union(run.parked) != set(INPUTS):
-        return "skips" if is_logged else "LOST"
+        return "LOST"
     if not run.parked:
         is_stated = "kept in one start" in PROGRAMS[run.name].outcomes
         return "kept in one start" if is_stated and run.start_count == 1 else "kept"
@@ -127,7 +126,7 @@ def outcome_of(run, call, log, warnings):
         return "stops"
     if run.parked.count(FAILING) != 1:
         return "parks twice"
-    return "goes on" if is_logged else "goes on, unlogged"
+    return "goes on"
 
 
 def run_workers(node, names):
@@ -151,7 +150,7 @@ def run_workers(node, names):
         run_outage(node, cut_off, outage, warnings)
         wait(calls.values(), WAIT_MAX_S)
     with SyncClient(node.address) as log:
-        return {run.name: outcome_of(run, call, log, warnings) for run, call in calls.items()}
+        return {run.name: outcome_of(run, call, log) for run, call in calls.items()}
 
 
 def main(directory, names):

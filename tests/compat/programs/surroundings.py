@@ -4,10 +4,10 @@ A worker copies ten inputs, and the result of input 5 fails.  If an error ends t
 supervisor starts it again, up to three times in all.  Each worker states one of these outcomes:
 
     kept         every input has its result
-    goes on      the worker has parked the input once, without a restart, and the client warns
+    goes on      the worker has parked the input once, without a restart
     stops        nothing is lost, but the worker needs a restart, or does not get past the input
-    skips        an input has no result, and the client warns
-    LOST         the same without a warning
+    parks twice  the worker has parked the input at each attempt
+    LOST         an input has no result
     untouched    an unrelated failure has not disturbed the consumer; or it `repeats`, or `ends`
 
 Each version must keep these outcomes: see "Users' programs" in docs/change/contributing.md.
@@ -18,6 +18,9 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
+
+from distlog import Client
+from tests.support.doomed_producers import doomed_producer, doomed_sync_producer
 
 INPUTS = [b"%d" % number for number in range(10)]
 FAILING = b"5"
@@ -57,8 +60,7 @@ class Outage:
 class Run:
     """The surroundings of one worker.
 
-    `log` is its client.  `out` writes the results, and `bad` writes to a missing topic.  The
-    worker's own thread or task has opened both.
+    `log` is its client.  `out` writes the results, and `bad` writes to a deleted topic.
     """
 
     def __init__(self, name, address, fault, outage):
@@ -99,13 +101,17 @@ class Run:
         timeout_s = DELIVERY_TIMEOUT_S if is_ahead else WAIT_MAX_S
         return self.log.producer(self.target, delivery_timeout_s=timeout_s, **options)
 
+    def doomed(self, **options):
+        """Return a producer whose topic is deleted; for an async worker, its coroutine."""
+        open_doomed = doomed_producer if isinstance(self.log, Client) else doomed_sync_producer
+        return open_doomed(self.log, f"{self.name}.missing", **options)
+
     def group(self):
         return self.log.consume(self.source, group=self.name, end="latest")
 
-    def queue(self):
-        return self.log.queue(
-            self.source, group=self.name, until_empty=True, dead_letters=None, retry_delay_s=0.1
-        )
+    def queue(self, **options):
+        options |= {"until_empty": True, "dead_letters": None, "retry_delay_s": 0.1}
+        return self.log.queue(self.source, group=self.name, **options)
 
     def park(self, *records):
         self.parked += [each.value for each in records]

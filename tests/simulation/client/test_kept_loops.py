@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from distlog.errors import TopicNotFound
+from tests.support.doomed_producers import doomed_producer
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import simulated
@@ -39,7 +40,7 @@ async def test_close_ends_wait_of_other_task(cluster):
 async def test_failed_result_keeps_no_dropped_member(cluster):
     async with client_of(cluster) as client:
         await client.produce(b"value")
-        producer = await client.producer("missing")
+        producer = await doomed_producer(client)
         with suppress(TopicNotFound):
             async for record in client.consume(group="g"):
                 await producer.produce(record.value)

@@ -20,6 +20,7 @@ from distlog.errors import (
 from distlog.records.partitions import partition_of_key
 from distlog.records.producer_ids import home_of
 from tests.simulation.shards.python_clients import any_client, records_in, spread, values_in
+from tests.support.doomed_producers import doomed_producer
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 
@@ -237,7 +238,7 @@ async def test_epochs_of_a_shard_that_is_not_the_home(shards):
 @three_shards
 async def test_writers_follow_a_recreated_topic(shards):
     async with any_client(shards, 0) as admin, any_client(shards) as client:
-        producer = await client.producer("t")
+        producer = await doomed_producer(client, "t")
         for placement in (1, "all", [1, 2], 0, 2):
             await admin.create_topic("t", partition_count=3, shards=placement)
             await asyncio.gather(*[await producer.produce(key, key=key) for key in KEYS])

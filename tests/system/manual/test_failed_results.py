@@ -5,7 +5,7 @@ import re
 import pytest
 
 from distlog import SyncClient, testing
-from distlog.errors import DistlogError, TopicNotFound
+from distlog.errors import DistlogError
 from tests.support.paths import ROOT
 
 ORDERS = [b"tea", b"milk", b"rum"]
@@ -22,9 +22,11 @@ def test_one_program_repeats_its_input_and_the_other_stores_it():
     with testing.node() as node, SyncClient(node.address) as log:
         log.create_topic("orders")
         log.create_topic("unbilled")
+        # A compacted topic refuses the bills, which have no key.
+        log.create_topic("bills", cleanup_policy="compact")
         with log.producer("orders") as producer:
             producer.produce_many(ORDERS)
-        with pytest.raises(TopicNotFound):
+        with pytest.raises(DistlogError, match="key"):
             run(leaving)
         run(storing)
         assert [record.value for record in log.consume("unbilled", end="latest")] == ORDERS

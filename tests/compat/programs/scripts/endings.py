@@ -10,11 +10,21 @@ last_hooks = []
 atexit.register(lambda: [hook() for hook in last_hooks])
 
 
-def holding_client(topic=TOPIC):
+def holding_client():
     from distlog import SyncClient
 
     log = SyncClient()
-    log.producer(topic, linger_s=600).produce(b"last")
+    log.producer(TOPIC, linger_s=600).produce(b"last")
+    return log
+
+
+def failing_client():
+    from distlog import SyncClient
+
+    log = SyncClient()
+    log.create_topic(f"{TOPIC}.deleted")
+    log.producer(f"{TOPIC}.deleted", linger_s=600).produce(b"last")
+    log.delete_topic(f"{TOPIC}.deleted")
     return log
 
 
@@ -138,12 +148,12 @@ def older_hook_closes_a_failing_client():
 
 
 def hook_closes_a_failing_client():
-    log = holding_client("missing")
+    log = failing_client()
     last_hooks.append(lambda: close_and_tell(log))
 
 
 def hook_closes_a_failing_client_after_an_exception():
-    atexit.register(close_and_tell, holding_client("missing"))
+    atexit.register(close_and_tell, failing_client())
     raise LookupError
 
 

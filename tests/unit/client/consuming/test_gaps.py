@@ -11,7 +11,6 @@ import pytest
 import distlog
 from distlog import SyncClient
 from distlog.cli.records.consume import PartLines
-from distlog.errors import ProducerStopped
 from distlog.records.partitions import TopicPartition
 from tests.support.gaps import numbered_block
 
@@ -65,18 +64,6 @@ def test_batches_continue_after_records(log: SyncClient, taken_count: int) -> No
 def test_group_commits_trailing_gap(log: SyncClient) -> None:
     assert [each.offset for each in log.consume(group="all", end="latest")] == OFFSETS
     assert committed(log, "all") == END
-
-
-def test_retry_of_a_batch_needs_no_records_for_gaps(log: SyncClient) -> None:
-    log.create_topic("copies")
-    closed = log.producer("copies")
-    closed.close()
-    with log.producer("copies") as out, log.consume(group="retries", end="latest") as records:
-        for batch in records.batches():
-            with pytest.raises(ProducerStopped):
-                closed.produce(b"first attempt")
-            out.produce_many(batch.values())
-    assert committed(log, "retries") == END
 
 
 def test_group_repeats_only_the_record_in_work(log: SyncClient) -> None:

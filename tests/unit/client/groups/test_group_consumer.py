@@ -300,7 +300,7 @@ def test_back_to_back_revocations_work(distlog: Cluster) -> None:
 def test_member_leaves_even_if_commit_fails(
     distlog: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def refuse(*_: Any) -> Any:
+    async def refuse(*_: Any, **_options: Any) -> Any:
         raise OutcomeUnknown(cause="the leader has just changed")
 
     async def body(client: Client, topic: str) -> None:

@@ -1,6 +1,5 @@
 """A member's safe offset stays behind results that are unacknowledged, or have failed."""
 
-import asyncio
 import math
 
 import pytest
@@ -31,16 +30,11 @@ class FakeProducer:
         self._serials.append(self._backlog.next_serial())
 
     def acknowledge(self):
-        self._backlog.note_acknowledged(self._serials[:1], [asyncio.current_task()])
         del self._serials[0]
 
-    def fail(self, error, *, is_received):
-        receipts = self._backlog.new_receipts()
-        records = [(self._serials[0], asyncio.current_task())]
-        self._backlog.lose(records, error, receipts, openers=())
+    def fail(self, error):
+        self._backlog.lose(self._serials[:1], error, 0, is_stop=False)
         del self._serials[0]
-        if is_received:
-            receipts.note(asyncio.current_task())
 
 
 class Member:
@@ -50,10 +44,9 @@ class Member:
         backlog = UnacknowledgedRecords()
         self.producer = FakeProducer(backlog)
         self.held = HeldPartition(TopicPartition("t", 0), reader=None, position=0, committed=0)
-        progress = MemberProgress()
+        progress = MemberProgress(auto_commit=auto_commit)
         progress.held[self.held.partition] = self.held
-        self.results = GroupResults(backlog, progress, "g", auto_commit=auto_commit)
-        self.results.note_author()
+        self.results = GroupResults(backlog, progress, "g")
 
     @property
     def safe_offset(self):
@@ -64,7 +57,7 @@ class Member:
         self.held.position += 1
 
     def check(self):
-        self.results.check(put_back=lambda: None, rewind=self._rewind)
+        self.results.check(put_back=lambda: None, rewind=self._rewind, may_repeat=True)
 
     def _rewind(self, held, offset):
         held.position = offset
@@ -91,7 +84,7 @@ async def test_later_record_holds_no_input_back():
     assert member.safe_offset == 1
 
 
-async def test_manual_commits_wait_for_no_result():
+async def test_only_automatic_commits_keep_inputs():
     member = Member(auto_commit=False)
     member.producer.produce()
     member.end_input()
@@ -99,56 +92,20 @@ async def test_manual_commits_wait_for_no_result():
 
 
 @pytest.mark.parametrize("error", [REFUSAL, OUTAGE], ids=["refusal", "outage"])
-async def test_late_failure_rewinds_and_raises_once(error):
+async def test_late_failure_rewinds_once(error, caplog):
     member = Member()
     member.end_input()
     member.producer.produce()
     member.end_input()
     member.end_input()
-    member.producer.fail(error, is_received=True)
+    member.producer.fail(error)
     assert member.safe_offset == 1
-    with pytest.raises(type(error)):
+    for _ in range(2):
         member.check()
-    assert member.held.position == 1
-    assert not member.results.has_new_losses
-    member.check()
-
-
-async def test_received_refusal_is_committed_and_logged(caplog):
-    member = Member()
-    member.producer.produce()
-    member.producer.fail(REFUSAL, is_received=True)
-    member.end_input()
-    member.check()
-    assert member.safe_offset == 1
-    member.results.close()
+        assert member.held.position == 1
+        assert not member.results.has_new_losses
     (warning,) = caplog.records
     assert warning.name == "distlog.client.group_session"
-    assert "inputs=1 topic=t partition=0 offset=0" in warning.getMessage()
-
-
-async def test_received_outage_needs_retry():
-    member = Member()
-    member.producer.produce()
-    member.producer.fail(OUTAGE, is_received=True)
-    member.end_input()
-    with pytest.raises(OutcomeUnknown):
-        member.check()
-    assert member.safe_offset == 0
-
-
-async def test_acknowledged_retry_handles_outage():
-    member = Member()
-    member.producer.produce()
-    member.producer.fail(OUTAGE, is_received=True)
-    member.producer.produce()
-    member.end_input()
-    assert member.results.has_undecided_loss()
-    member.check()
-    assert member.safe_offset == 0
-    member.producer.acknowledge()
-    member.check()
-    assert member.safe_offset == 1
 
 
 async def test_close_warns_of_uncommitted_inputs(caplog):

@@ -12,6 +12,7 @@ from distlog import Client, SyncClient
 from distlog.client.process.stored_errors import copy_of
 from distlog.client.producing import pipeline
 from distlog.errors import DistlogError, InvalidRequest, ProducerStopped, TopicNotFound
+from tests.support.doomed_producers import doomed_producer, doomed_sync_producer
 
 
 def by_flush(producer):
@@ -52,7 +53,7 @@ def no_collections():
 @pytest.mark.parametrize("stop_on_failure", [True, False])
 @pytest.mark.parametrize("fail", [by_flush, by_future, by_produce, by_loop])
 def test_error_keeps_no_consumer(log, distlog, fail, stop_on_failure):
-    producer = log.producer("missing", stop_on_failure=stop_on_failure)
+    producer = doomed_sync_producer(log, stop_on_failure=stop_on_failure)
     freed = threading.Event()
 
     def work():
@@ -83,7 +84,7 @@ async def test_error_keeps_no_async_worker(distlog, wait):
         await wait(await producer.produce(b"result"))
 
     async with Client(distlog.address) as client:
-        producer = await client.producer("missing")
+        producer = await doomed_producer(client)
         with suppress(TopicNotFound):
             await work()
         async with asyncio.timeout(10):
@@ -94,7 +95,7 @@ async def test_error_keeps_no_async_worker(distlog, wait):
 
 @pytest.mark.parametrize("fail", [by_flush, by_future, by_loop])
 def test_raised_error_is_the_producers_failure(log, distlog, fail):
-    producer = log.producer("missing")
+    producer = doomed_sync_producer(log)
     records = log.consume(distlog.topic, group=distlog.topic, end="latest")
     with pytest.raises(TopicNotFound) as caught:
         [fail(producer) for record in records if record.offset == 0]
@@ -106,21 +107,21 @@ def test_raised_error_is_the_producers_failure(log, distlog, fail):
 
 @pytest.mark.parametrize("stop_on_failure", [True, False])
 def test_close_raises_the_error_of_the_future(log, stop_on_failure):
-    future = log.producer("missing", stop_on_failure=stop_on_failure).produce(b"result")
+    future = doomed_sync_producer(log, stop_on_failure=stop_on_failure).produce(b"result")
     with pytest.raises(TopicNotFound) as caught:
         log.close()
     assert caught.value is future.exception()
 
 
 def test_close_raises_a_stop_that_nothing_has_raised(log):
-    assert log.producer("missing").produce(b"result").exception()
+    assert doomed_sync_producer(log).produce(b"result").exception()
     with pytest.raises(TopicNotFound):
         log.close()
 
 
 @pytest.mark.parametrize("fail", [by_flush, by_future, by_produce, by_loop])
 def test_stopped_shared_producer_ends_run(log, distlog, fail, caplog):
-    producer = log.producer("missing")
+    producer = doomed_sync_producer(log)
     jobs = log.queue(distlog.topic, group=distlog.topic, until_empty=True, retry_delay_s=0)
     with pytest.raises(TopicNotFound):
         jobs.run(lambda _: fail(producer))

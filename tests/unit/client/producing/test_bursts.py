@@ -197,7 +197,8 @@ async def test_record_that_meets_the_end_is_turned_down(end):
     with pytest.raises(ProducerStopped):
         producer.give(**RECORD, sink=Page())
     await stop(producer)
-    assert not producer._backlog.losses
+    (turned_down,) = producer._backlog.losses
+    assert turned_down.received_at < math.inf
 
 
 async def stop(*producers):

@@ -15,7 +15,7 @@ class Records:
 
     def add(self, partition, value=b"v", key=b"k", form=STRUCTURED):
         record = structured(value, key, [("a", b"b")])
-        self.window.add(record, form, None, partition, next(self.serials), None, key is not None)
+        self.window.add(record, form, None, partition, next(self.serials), key is not None)
 
 
 def test_large_record_sends_all_behind_a_record_without_a_key():
@@ -46,7 +46,7 @@ def test_first_value_may_follow_a_large_record():
     records = Records()
     records.add(0)
     records.add(1, LARGE)
-    assert records.window.add_converted(b"v", None, 0, next(records.serials), None)
+    assert records.window.add_converted(b"v", None, 0, next(records.serials))
     assert [block.record_count for block in records.window.take_all()] == [1, 1, 1]
 
 
@@ -54,7 +54,7 @@ def test_value_is_not_mixed_with_records_from_before_a_time():
     records = Records()
     records.add(0, key=None)
     records.add(1, form=TIMED)
-    records.window.add_converted(b"v", None, 0, next(records.serials), None)
+    records.window.add_converted(b"v", None, 0, next(records.serials))
     assert records.window.take_next().partition == 0
 
 
@@ -73,6 +73,6 @@ def test_time_sends_no_mixed_block_alone():
     records = Records()
     records.add(0)
     records.add(1)
-    records.window.add_converted(b"v", None, 1, next(records.serials), None)
+    records.window.add_converted(b"v", None, 1, next(records.serials))
     records.add(2, form=TIMED)
     assert records.window.open_form(0) is None

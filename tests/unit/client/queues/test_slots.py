@@ -112,8 +112,8 @@ async def test_job_that_hangs_in_to_thread_takes_one_thread(log, distlog):
 
 
 async def test_retry_runs_when_its_orphan_has_ended(log, distlog, monkeypatch):
-    def begin(slots, job, loop, task):
-        has_slot = real_begin(slots, job, loop, task)
+    def begin(slots, job, task):
+        has_slot = real_begin(slots, job, task)
         if not has_slot:
             gate.opened.set()
         return has_slot

@@ -25,6 +25,7 @@ from distlog import SyncClient
 from distlog.client.producing.pages import Page, offset_states, settle
 from distlog.client.producing.sync_future import SyncRecordFuture
 from distlog.errors import Overloaded, TopicNotFound
+from tests.support.doomed_producers import doomed_sync_producer
 from tests.support.interruptions import Signal
 
 
@@ -204,7 +205,7 @@ def test_counters_are_current_after_result(log, distlog):
 
 
 def test_stop_is_complete_after_result(log):
-    producer = log.producer("missing", linger_s=600, batch_record_count=2000)
+    producer = doomed_sync_producer(log, linger_s=600, batch_record_count=2000)
     first, *_ = (producer.produce(b"a") for _ in range(2000))
     with pytest.raises(TopicNotFound):
         first.result()

@@ -1,0 +1,103 @@
+"""The calls of a producer that wait, so that it takes records in the order in which calls begin.
+
+Each shard has a line, or a shard that is down would hold up the records of all others.  If a topic
+has several shards, the records that may go to any partition have a line of their own.
+
+Only the first call of a line waits for the producer.  If all did, each acknowledged block would
+wake every call of a large `gather`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import OrderedDict, defaultdict
+from collections.abc import Mapping
+from itertools import islice
+
+from distlog.client.arguments import key_of
+from distlog.records.partitions import partition_of_key
+
+# So many calls wake together.  They run in order, and so share one turn of the event loop.
+WAKE_COUNT = 256
+# By the serial at which a call began: the future that wakes it; None if it has not slept.
+Line = OrderedDict[int, asyncio.Future[None] | None]
+
+
+class Lines:
+    """The lines of one producer.  Only its event loop uses them."""
+
+    def __init__(self) -> None:
+        # The number of calls in all lines.
+        self.count = 0
+        self._lines: defaultdict[object, Line] = defaultdict(OrderedDict)
+        # Names the line of each partition; empty if there is only one line.  It stays the same
+        # while calls wait, so that no call gets ahead because its partition has moved.
+        self._shards: Mapping[int, object] = {}
+        self._left = asyncio.Event()
+
+    @property
+    def oldest_serial(self) -> float:
+        """The serial of the call that has waited longest; infinite if there is none."""
+        return min((next(iter(line)) for line in self._lines.values() if line), default=math.inf)
+
+    def join(
+        self, serial: int, key: bytes | None, partition: int | None, shards: Mapping[int, object]
+    ) -> Place:
+        """Put a call at the end of its record's line.
+
+        Args:
+            shards: The present shard of each partition; empty if all have the same.
+        """
+        if not self.count:
+            self._shards = shards
+        line = self.line_of(key, partition)
+        line[serial] = None
+        self.count += 1
+        return Place(self, line, serial)
+
+    def line_of(self, key: bytes | None, partition: int | None) -> Line:
+        if not self._shards or (key is None and partition is None):
+            return self._lines[None]
+        if partition is None:
+            partition = partition_of_key(key_of(key) or b"", len(self._shards))
+        return self._lines[self._shards.get(partition)]
+
+    def leave(self, line: Line, serial: int) -> None:
+        del line[serial]
+        self.count -= 1
+        self._left.set()
+        first = next(iter(line.values()), None)
+        if first is not None and not first.done():
+            for woken in islice(line.values(), WAKE_COUNT):
+                if woken is not None and not woken.done():
+                    woken.set_result(None)
+
+    async def until_left(self, serial: int, key: bytes | None, partition: int | None) -> None:
+        """Wait until a record's line has no call that began before a serial."""
+        while self.count and next(iter(self.line_of(key, partition)), serial) < serial:
+            self._left.clear()
+            await self._left.wait()
+
+
+class Place:
+    """A call's place in its line.  As a context manager, it leaves the line at the end."""
+
+    __slots__ = ("_line", "_lines", "serial")
+
+    def __init__(self, lines: Lines, line: Line, serial: int) -> None:
+        self._lines = lines
+        self._line = line
+        self.serial = serial
+
+    def __enter__(self) -> Place:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._lines.leave(self._line, self.serial)
+
+    async def until_first(self) -> None:
+        while next(iter(self._line)) != self.serial:
+            woken = asyncio.get_running_loop().create_future()
+            self._line[self.serial] = woken
+            await woken

@@ -1,0 +1,130 @@
+"""A producer takes records in the order in which its calls begin, also if they must wait."""
+
+import asyncio
+from collections import defaultdict
+from contextlib import suppress
+from itertools import chain
+
+import pytest
+
+from distlog import NewRecord
+from distlog.client.producing.producer import YIELD_INTERVAL_S
+from distlog.client.producing.sender import Sender
+from distlog.errors import Overloaded
+from tests.simulation.shards.python_clients import any_client, values_in
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import simulated
+
+one_node = run_by(simulated, ("a",))
+two_shards = run_by(sharded, 2, node_count=1)
+
+
+def value_of(number, size=100):
+    return (b"%d" % number).ljust(size)
+
+
+async def write_mixed_calls(shards, topic_shards):
+    random = shards.random
+    taken = set()
+
+    async def call(number):
+        value = value_of(number, random.choice((10, 10, 3000)))
+        key = b"%d" % random.randrange(4)
+        # With several shards, only records with a key or a partition have an order.
+        kind = random.choice(("produce", "nowait", "batch", "many")[: 5 - len(topic_shards)])
+        with suppress(Overloaded):
+            if kind == "produce":
+                await producer.produce(value, key=key)
+            elif kind == "nowait":
+                producer.produce_nowait(value, key=key)
+            elif kind == "batch":
+                await producer.produce_batch([NewRecord(value, key=key)])
+            else:
+                await producer.produce_many([value])
+            taken.add(number)
+
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t", partition_count=4, shards=topic_shards)
+        limits = {"batch_record_count": 7, "memory_size": random.choice((5000, 50_000, 1 << 25))}
+        async with client.producer("t", **limits) as producer:
+            calls = []
+            for number in range(400):
+                calls.append(asyncio.create_task(call(number)))
+                if random.random() < 0.05:
+                    await asyncio.sleep(random.choice((0, 0.001, YIELD_INTERVAL_S)))
+                    random.choice(calls[-30:]).cancel()
+            await asyncio.wait(calls)
+        assert [each.exception() for each in calls if not each.cancelled()].count(None) > 300
+        by_partition = defaultdict(list)
+        async for record in client.consume("t", end="latest"):
+            by_partition[record.partition].append(int(record.value))
+    assert sorted(chain(*by_partition.values())) == sorted(taken)
+    for numbers in by_partition.values():
+        assert numbers == sorted(numbers)
+
+
+@pytest.mark.seeds(40, sample=5)
+@pytest.mark.parametrize("topic_shards", [[0], [0, 1]], ids=["one shard", "two shards"])
+def test_mixed_calls_keep_their_order(seed, topic_shards):
+    sharded(lambda shards: write_mixed_calls(shards, topic_shards), 2, seed=seed, node_count=1)
+
+
+@one_node
+async def test_no_call_passes_one_that_yields(cluster):
+    async with client_of(cluster) as client:
+        async with client.producer(linger_s=600) as producer:
+            await producer.produce(b"0")
+            await asyncio.sleep(2 * YIELD_INTERVAL_S)
+            await asyncio.gather(*(producer.produce(b"%d" % number) for number in range(1, 20)))
+        assert await values_in(client, "") == [b"%d" % number for number in range(20)]
+
+
+@one_node
+async def test_only_the_first_call_waits_for_room(cluster, *, monkeypatch):
+    def wait_counted(sender):
+        waits.append(None)
+        return wait(sender)
+
+    waits = []
+    wait = Sender.wait_for_change
+    monkeypatch.setattr(Sender, "wait_for_change", wait_counted)
+    async with client_of(cluster) as client, client.producer(memory_size=2000) as producer:
+        await asyncio.gather(*(producer.produce(value_of(number)) for number in range(1000)))
+    assert 0 < len(waits) < 1000
+
+
+@one_node
+async def test_queued_record_may_use_the_whole_memory(cluster):
+    async with client_of(cluster) as client:
+        async with client.producer(memory_size=4 << 20, linger_s=600) as producer:
+            await producer.produce(b"0")
+            await asyncio.sleep(2 * YIELD_INTERVAL_S)
+            waiting = asyncio.create_task(producer.produce(b"1"))
+            await asyncio.sleep(0)
+            for number in range(2, 10):
+                producer.produce_nowait(value_of(number, 1 << 19))
+            with pytest.raises(Overloaded):
+                producer.produce_nowait(b"10")
+            await waiting
+        assert list(map(int, await values_in(client, ""))) == list(range(10))
+
+
+@two_shards
+async def test_calls_for_a_dead_shard_hold_up_no_others(shards):
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t", partition_count=2, shards=[0, 1])
+        placed = (await client.describe_topic("t")).partitions
+        working, dead = (each.partition for each in sorted(placed, key=lambda each: each.shard))
+        producer = await client.producer("t", memory_size=2000)
+        shards[1].kill_all()
+        waiting = asyncio.gather(*(producer.produce(bytes(100), partition=dead) for _ in range(50)))
+        await asyncio.sleep(0.1)
+        async with asyncio.timeout(1):
+            await (await producer.produce(b"first", partition=working))
+            await producer.produce_nowait(b"second", partition=working)
+        assert not waiting.done()
+        await shards.restart_all()
+        await waiting
+        await producer.close()
