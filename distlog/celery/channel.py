@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import re
 import time
@@ -128,9 +129,16 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._exchange_kind = "direct"
         if not is_private and not passive:
             warn_of_arguments(options.get("arguments"), auto_delete=options.get("auto_delete"))
-        # A sender may close its connection, and ask for the result on another one.
-        owner_pid = os.getpid() if RESULT_QUEUE.fullmatch(queue) else None
-        counts = self._link.call(protocol.DeclareQueue(queue, is_private, bool(passive), owner_pid))
+        owner_pid = None
+        overflow_s = 0.0
+        if RESULT_QUEUE.fullmatch(queue):
+            # A sender may close its connection, and ask for the result on another one.
+            owner_pid = os.getpid()
+            # Celery passes `result_expires` in this argument.
+            expires_ms = (options.get("arguments") or {}).get("x-expires") or math.inf
+            overflow_s = expires_ms / 1000
+        request = protocol.DeclareQueue(queue, is_private, bool(passive), owner_pid, overflow_s)
+        counts = self._link.call(request)
         return queue_declare_ok_t(queue, counts.message_count, counts.consumer_count)
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
@@ -238,9 +246,14 @@ class Channel(StdChannel):  # type: ignore[misc]
             return False
         consumer.last_tag = delivery.tag
         message = self._open(delivery, consumer.no_ack)
-        if message is not None:
+        if message is None:
+            return False
+        if delivery.is_revoked:
+            with tasks.marked_as_revoked(message.headers):
+                consumer.callback(message)
+        else:
             consumer.callback(message)
-        return message is not None
+        return True
 
     def _open(self, delivery: Delivery, no_ack: bool) -> Message | None:
         """Return the message of a delivery.  A record that is no message becomes a dead letter."""
@@ -254,8 +267,6 @@ class Channel(StdChannel):  # type: ignore[misc]
             return None
         if no_ack:
             self._settle(delivery.tag, Action.ACCEPT)
-        if delivery.is_revoked:
-            tasks.mark_revoked(envelope)
         return Message(
             body,
             channel=self,

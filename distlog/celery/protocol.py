@@ -94,6 +94,8 @@ class DeclareQueue(Struct, frozen=True):
     is_passive: bool
     # A private queue outlives its connections for as long as this process runs.
     owner_pid: int | None
+    # How long a private queue keeps the messages that exceed its memory; 0 to drop the oldest.
+    overflow_s: float = 0.0
 
 
 class DeleteQueue(Struct, frozen=True):

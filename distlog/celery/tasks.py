@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any
 
@@ -24,6 +25,8 @@ STAMP_TIMES = "distlog_stamp_times"
 # This task sends the body of a chord, but lacks the body's stamps.  It passes on a time for all.
 CHORD_UNLOCK = "celery.chord_unlock"
 ANY_STAMP = "*"
+# The header with the result of `_began_ms`.  Celery copies it to retries.
+BEGAN = "distlog_began_ms"
 
 
 def publish_request(
@@ -33,13 +36,19 @@ def publish_request(
     stamps = _stamps(task.get("stamps") or {})
     if times := _stamp_times(task, stamps):
         envelope.headers = {**task, STAMP_TIMES: times}
+    timed = [f"{times[each]} {each}".encode() for each in stamps]
+    if "id" in task:
+        # A revoked id counts like a revoked stamp: it spares the work that begins later.
+        began_ms = _began_ms(task)
+        envelope.headers = {**envelope.headers, BEGAN: began_ms}
+        timed.append(f"{began_ms} {task['id']}".encode())
     return Publish(
         exchange=envelope.exchange,
         routing_key=envelope.routing_key,
         value=envelope.encode(),
         task_id=str(task["id"]) if "id" in task else None,
         due_ms=_due_ms(task.get("eta")),
-        stamps=[f"{times[each]} {each}".encode() for each in stamps],
+        stamps=timed,
         is_transient=not task and envelope.properties.get("delivery_mode") == TRANSIENT,
         priority=_priority(envelope.properties.get("priority")),
         send_id=send_id,
@@ -90,6 +99,20 @@ def _stamp_times(task: Mapping[str, Any], stamps: list[str]) -> dict[str, int]:
     return {each: inherited.get(each, default_ms) for each in stamps}
 
 
+def _began_ms(task: Mapping[str, Any]) -> Any:
+    """Return when a program sent the first task of this work, from which all others inherit.
+
+    That is 0 if the first task had no time, so that each revocation of the id counts.
+    """
+    if BEGAN in task:
+        return task[BEGAN]
+    running = current_app.current_worker_task
+    # A task that a program runs by itself, with `apply`, has had no message.
+    if running is None or running.request.is_eager:
+        return math.ceil(time.time() * 1000)
+    return running.request.get(BEGAN, 0)
+
+
 def revocation_in(envelope: Envelope) -> Revoke | None:
     """Return the tasks that an outgoing message revokes on all workers, if it is such a command."""
     is_reply = "ticket" in envelope.headers
@@ -112,11 +135,20 @@ def revocation_in(envelope: Envelope) -> Revoke | None:
     return None
 
 
-def mark_revoked(envelope: Envelope) -> None:
-    """Tell this process's worker that a task is revoked.
+@contextmanager
+def marked_as_revoked(headers: Mapping[str, Any]) -> Iterator[None]:
+    """Tell this process's worker that a task is revoked, while the worker receives its message.
 
-    The worker then discards the task itself, and also stores that state and fails its chord.
+    The worker then discards the task itself, and also stores that state and fails its chord.  The
+    mark must not stay, because a later task may have the same id.
     """
     state = sys.modules.get("celery.worker.state")
-    if state is not None:
-        state.revoked.add(str(envelope.headers.get("id")))
+    task_id = str(headers.get("id"))
+    if state is None or task_id in state.revoked:
+        yield
+        return
+    state.revoked.add(task_id)
+    try:
+        yield
+    finally:
+        state.revoked.discard(task_id)

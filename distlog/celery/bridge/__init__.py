@@ -13,6 +13,7 @@
     queue_topics    creates and corrects their topics
     extra_topics    for priorities and long delays        PREFIX.queue-SUFFIX.NAME
     private_queues  queues of one program                 PREFIX.broadcasts, .events, .replies
+    overflow        the results of `rpc://` that exceed the memory of their queue
     revocations     revoked tasks                         PREFIX.revoked
     topics          creates the topics with fixed names
     failures        errors as AMQP's reply codes

@@ -127,7 +127,7 @@ class Broker:
             # read the replies of all others.
             if not name.endswith(protocol.CONTROL_SUFFIX):
                 await self.private.listen("direct")
-            self.private.declare(name, owner, request.owner_pid)
+            self.private.declare(request, owner)
         else:
             await self.bindings.refresh()
             await self._task_queue(name).ensure()
@@ -151,7 +151,7 @@ class Broker:
         if request.if_empty and count:
             raise InvalidRequest("queue", f"{request.queue!r} is not empty")
         if isinstance(queue, PrivateQueue):
-            del self.private.by_name[queue.name]
+            self.private.remove(queue.name)
         else:
             await queue.delete()
             self._task_queues.pop(request.queue, None)

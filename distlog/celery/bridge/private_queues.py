@@ -1,7 +1,7 @@
 """The queues of one program: for commands, their replies, events, broadcasts and `rpc://`.
 
-Celery makes such queues all the time, so they exist only in the memory of their bridge.  Their
-messages go through one topic for each kind of exchange, and every reader picks its own.
+Celery makes such queues all the time, so they exist only in their bridge.  Their messages
+go through one topic for each kind of exchange, and every reader picks its own.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ import msgspec
 
 from distlog.base.listeners import Listeners
 from distlog.celery.bridge.bindings import matches, texts_in
+from distlog.celery.bridge.overflow import Overflow
 from distlog.celery.bridge.topics import ensure_topic, raise_size_limit
-from distlog.celery.protocol import Counts, Publish
+from distlog.celery.protocol import Counts, DeclareQueue, Publish
 from distlog.client import Client, NewRecord, Producer, Record
 from distlog.client.client import produce_once
 from distlog.client.producing.repeats import RepeatableWrite
@@ -38,7 +39,7 @@ logger = logging.getLogger("distlog.client.celery")
 # By the kind of the exchange.
 TOPICS = {"fanout": "broadcasts", "topic": "events", "direct": "replies"}
 KEPT = timedelta(minutes=10)
-# Beyond this size, a queue drops its oldest messages.
+# Beyond this size, a queue of results uses a file.  Any other queue drops its oldest messages.
 QUEUE_SIZE_MAX = 32 << 20
 # Beyond this count, the longest unused queue goes.  `rpc://` declares one for each thread.
 QUEUE_COUNT_MAX = 10_000
@@ -63,7 +64,7 @@ class PrivateJob:
         self.give_back()
 
     def give_back(self) -> None:
-        self.queue.put(self, is_first=True)
+        self.queue.put_back(self)
 
 
 class PrivateQueue:
@@ -80,29 +81,53 @@ class PrivateQueue:
         self.consumers: Listeners[[]] = Listeners()
         self._jobs: deque[PrivateJob] = deque()
         self._size = 0
-        self._has_overflowed = False
+        # The messages after those in `_jobs`, and how long they stay; 0 for a queue that drops.
+        self._overflow = Overflow()
+        self.overflow_s = 0.0
+        self._has_dropped = False
         # The error for the consumers; None while messages can come.
         self.failure: DistlogError | None = None
 
-    def put(self, job: PrivateJob, *, is_first: bool = False) -> None:
-        while self._jobs and self._size + len(job.value) > QUEUE_SIZE_MAX:
-            self.take()
-            if not self._has_overflowed:
-                self._has_overflowed = True
-                logger.warning("an unread queue drops its oldest messages queue=%r", self.name)
-        if is_first:
-            self._jobs.appendleft(job)
+    def put(self, value: bytes) -> None:
+        is_full = self._size + len(value) > QUEUE_SIZE_MAX
+        if self.overflow_s and (is_full or self._overflow.count):
+            self._put_in_file(value)
         else:
-            self._jobs.append(job)
+            while self._jobs and self._size + len(value) > QUEUE_SIZE_MAX:
+                self.take()
+                self._warn_once("an unread queue drops its oldest messages queue=%r", self.name)
+            self._jobs.append(PrivateJob(self, value))
+            self._size += len(value)
+        self.consumers.notify()
+
+    def _put_in_file(self, value: bytes) -> None:
+        now = asyncio.get_running_loop().time()
+        self._overflow.drop_before(now - self.overflow_s)
+        try:
+            self._overflow.append(value, now)
+        except OSError as error:
+            self._warn_once(
+                "unread results are lost, because a temporary file cannot take them: set TMPDIR to "
+                "a directory with space problem=%r",
+                str(error),
+            )
+
+    def _warn_once(self, message: str, argument: str) -> None:
+        if not self._has_dropped:
+            self._has_dropped = True
+            logger.warning(message, argument)
+
+    def put_back(self, job: PrivateJob) -> None:
+        self._jobs.appendleft(job)
         self._size += len(job.value)
         self.consumers.notify()
 
     def take(self) -> PrivateJob | None:
-        if not self._jobs:
-            return None
-        job = self._jobs.popleft()
-        self._size -= len(job.value)
-        return job
+        if self._jobs:
+            job = self._jobs.popleft()
+            self._size -= len(job.value)
+            return job
+        return PrivateJob(self, self._overflow.take()) if self._overflow.count else None
 
     def fail(self, error: DistlogError) -> None:
         self.failure = error
@@ -110,16 +135,20 @@ class PrivateQueue:
         Listeners(self.consumers).notify()
 
     async def counts(self) -> Counts:
-        return Counts(len(self._jobs), len(self.consumers))
+        return Counts(await self.unfinished_count(), len(self.consumers))
 
     async def unfinished_count(self) -> int:
-        return len(self._jobs)
+        return len(self._jobs) + self._overflow.count
 
     async def purge(self) -> int:
-        count = len(self._jobs)
+        count = await self.unfinished_count()
         self._jobs.clear()
         self._size = 0
+        self._overflow.clear()
         return count
+
+    def close(self) -> None:
+        self._overflow.clear()
 
 
 class PrivateQueues:
@@ -135,20 +164,26 @@ class PrivateQueues:
         self._events: Producer | None = None
         self._opening = asyncio.Lock()
 
-    def declare(self, name: str, owner: object, owner_pid: int | None) -> None:
+    def declare(self, request: DeclareQueue, owner: object) -> None:
+        name = request.queue
         queue = self.by_name.pop(name, None) or PrivateQueue(name)
         if len(self.by_name) >= QUEUE_COUNT_MAX:
             unused = (each.name for each in self.by_name.values() if not each.consumers)
-            self.by_name.pop(next(unused, name), None)
+            self.remove(next(unused, name))
         self.by_name[name] = queue
         queue.owners.add(owner)
-        queue.owner_pid = owner_pid
+        queue.owner_pid = request.owner_pid
+        queue.overflow_s = request.overflow_s
+
+    def remove(self, name: str) -> None:
+        if (queue := self.by_name.pop(name, None)) is not None:
+            queue.close()
 
     def release(self, owner: object) -> None:
         for queue in list(self.by_name.values()):
             queue.owners.discard(owner)
             if not queue.owners and not _is_running(queue.owner_pid):
-                del self.by_name[queue.name]
+                self.remove(queue.name)
 
     # --- Reading ---
 
@@ -167,9 +202,9 @@ class PrivateQueues:
         except DistlogError as error:
             # The consumers connect again, and declare their queues anew.
             del self._readers[kind]
-            for queue in self.by_name.values():
+            for queue in list(self.by_name.values()):
                 queue.fail(error)
-            self.by_name.clear()
+                self.remove(queue.name)
 
     async def _read_from(self, kind: str, start: int) -> int:
         """Read until the retention overtakes the reader.  Return where to continue."""
@@ -187,7 +222,7 @@ class PrivateQueues:
         match texts_in(record.key or b""):
             case (exchange, routing_key):
                 for queue in self._queues_for(exchange, kind, routing_key):
-                    queue.put(PrivateJob(queue, record.value))
+                    queue.put(record.value)
 
     def _queues_for(self, exchange: str, kind: str, routing_key: str) -> Iterator[PrivateQueue]:
         if exchange:
@@ -218,7 +253,7 @@ class PrivateQueues:
             try:
                 await produce_once(self._client, write, topic, record, partition=0)
             except RecordTooLarge:
-                # A reader of 0.5.0 may have created the topic.
+                # The topic may be so old that it has no limit of its own.
                 found = await self._client.describe_topic(topic)
                 if not await raise_size_limit(self._client, found):
                     raise
@@ -248,6 +283,8 @@ class PrivateQueues:
     async def close(self) -> None:
         for reader in self._readers.values():
             reader.cancel()
+        for queue in self.by_name.values():
+            queue.close()
         await self._close_events()
 
 

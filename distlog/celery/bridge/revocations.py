@@ -20,7 +20,8 @@ logger = logging.getLogger("distlog.client.celery")
 
 # Longer than the longest delay of a task.
 KEPT = timedelta(days=35)
-# A job has this header for each value of each stamp of its task.  Its key is the task's id.
+# A job has this header for the id of its task, which is also its key, and for each value of each
+# stamp.
 STAMP_HEADER = "celery-stamp"
 # The header has its own time, because a retry or a redrive is a new record.
 TIMED_STAMP = re.compile(rb"(\d{1,15}) (.+)")
@@ -98,11 +99,12 @@ class Revocations:
     def covers(self, job: Job) -> bool:
         """Tell whether a job's task is revoked."""
         assert self._table is not None, "a consumer loads the table first"
-        if job.key and self._table.record(job.key) is not None:
-            return True
-        for stamp, sent_ms in _stamps_of(job):
+        # Each revocation of the id counts if the sender has given the id no time.
+        times = {job.key: 0} if job.key else {}
+        times.update(_stamps_of(job))
+        for stamp, sent_ms in times.items():
             revocation = self._table.record(stamp)
-            # Programs use a stamp again, so its revocation spares the tasks that are sent later.
+            # Programs use ids and stamps again, so a revocation spares the work that begins later.
             if revocation is not None and revocation.timestamp_ms >= sent_ms:
                 return True
         return False
@@ -118,7 +120,7 @@ class Revocations:
 
 
 def _stamps_of(job: Job) -> Iterator[tuple[bytes, int]]:
-    """Yield each stamp of a job, and when it was first sent."""
+    """Yield the id and each stamp of a job, and when each was first sent."""
     for name, value in job.headers:
         if name == STAMP_HEADER and (found := TIMED_STAMP.fullmatch(value)):
             # The sender's clock may be ahead of the leader's.

@@ -84,6 +84,22 @@ async def test_revoked_stamp_covers_a_redriven_task(shards):
 
 
 @run_by(sharded, 2, node_count=1)
+async def test_revoked_id_spares_only_work_that_begins_later(shards):
+    async with new_program(shards) as broker:
+        await declare(broker)
+        await broker.revocations.add(Revoke(["a"], []))
+        # The clocks of the shards differ.
+        await asyncio.sleep(5)
+        # Work that began earlier, a task without a time, and work that begins now.
+        for stamps in [b"1 a"], [], [b"%d a" % 10**14]:
+            await broker.publish(Publish("", "q", b"task", "a", None, stamps, False))
+        async with await (await broker.queue("q")).join() as worker:
+            jobs = [await anext(worker) for _ in range(3)]
+            await broker.revocations.load()
+            assert list(map(broker.revocations.covers, jobs)) == [True, True, False]
+
+
+@run_by(sharded, 2, node_count=1)
 async def test_interrupted_declaration_is_completed(shards):
     async with new_program(shards) as broker, any_client(shards, 0) as client:
         await broker.connect()

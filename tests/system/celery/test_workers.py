@@ -144,8 +144,17 @@ def test_delays_and_revocations_need_no_worker(project, log):
     assert project.app.control.inspect(limit=1, timeout=TIMEOUT_S).scheduled() == {"w1@test": []}
 
 
+def test_revoked_id_can_be_used_again(project):
+    project.send("note", "revoked", task_id="invoice-7").revoke()
+    # The delay puts it behind the revoked task.
+    project.send("note", "new", task_id="invoice-7", countdown=1)
+    project.worker()
+    assert project.await_notes(1) == ["new"]
+
+
 @pytest.mark.parametrize("way", ["retry", "chain"])
-def test_revoked_stamp_covers_later_steps(project, way):
+@pytest.mark.parametrize("by", ["stamp", "id"])
+def test_revocation_covers_later_steps(project, way, by):
     worker = project.worker("--concurrency=1")
     signature = project.app.signature
     if way == "retry":
@@ -159,7 +168,10 @@ def test_revoked_stamp_covers_later_steps(project, way):
     answered = {"reply": True, "limit": 1, "timeout": TIMEOUT_S}
     # Only the next worker gets the second step, and it has not heard the command.
     assert control.cancel_consumer("celery", **answered)
-    assert control.revoke_by_stamped_headers({"customer": 7}, **answered)
+    if by == "stamp":
+        assert control.revoke_by_stamped_headers({"customer": 7}, **answered)
+    else:
+        assert control.revoke(result.id, **answered)
     (project.directory / "gate").write_bytes(b"")
     worker.terminate()
     worker.wait(TIMEOUT_S)

@@ -16,6 +16,7 @@ from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from distlog import SyncClient
+from distlog.celery.bridge.private_queues import QUEUE_SIZE_MAX
 from distlog.celery.launcher import start_bridge
 from distlog.celery.settings import settings_of
 from distlog.testing import node
@@ -421,3 +422,15 @@ def test_worker_names_the_extra_topic_that_it_may_not_read(tmp_path, caplog):
         wait(lambda: "celery.queue-p9.jobs" in caplog.text, "the warning")
         send(sender, "plain")
         assert inbox.next().payload == "plain"
+
+
+@pytest.mark.parametrize("expires", [None, 60])
+def test_result_queue_keeps_more_than_its_memory(connection, expires):
+    name = str(uuid.uuid5(uuid.NAMESPACE_OID, connection.virtual_host))
+    results = Queue(name, auto_delete=True, expires=expires)(connection)
+    results.declare()
+    count = QUEUE_SIZE_MAX // (4 << 20) + 1
+    for number in range(count):
+        connection.Producer().publish([number, "x" * (4 << 20)], routing_key=name)
+    wait(lambda: results.queue_declare(passive=True).message_count == count, "all results")
+    assert [number for number, _ in payloads(results)] == list(range(count))
