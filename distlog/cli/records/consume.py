@@ -23,11 +23,11 @@ import math
 import sys
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import aclosing, contextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
@@ -40,15 +40,15 @@ from distlog.cli.common.arguments import (
     seconds_or_inf,
 )
 from distlog.cli.common.connecting import connected
-from distlog.cli.common.streams import while_somebody_reads
-from distlog.cli.common.terminal import print_error, print_remark
+from distlog.cli.common.streams import until_read, while_somebody_reads
+from distlog.cli.common.terminal import print_error, print_remark, print_waiting
 from distlog.cli.common.units import TIME_FORMAT_TEXT, is_offset, moment_or_ago
 from distlog.cli.records.json_records import json_bytes, json_line
 from distlog.cli.records.schema_records import Decoding
-from distlog.errors import ConfigurationInvalid, InvalidRequest, OffsetOutOfRange
+from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, OffsetOutOfRange
 
 if TYPE_CHECKING:
-    from distlog.client import Batch, Client, PartitionRange, Record
+    from distlog.client import Batch, Client, GroupConsumer, PartitionRange, Record
     from distlog.client.transport.placement import TopicPart
 
 EXAMPLES = (
@@ -85,7 +85,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=seconds_or_inf,
         metavar="SECONDS|inf",
         help=(
-            "with --group: give the partitions to other members while the output blocks for "
+            "with --group: give the partitions to other members while the output is unread for "
             "longer than this (default inf: never)"
         ),
     )
@@ -404,6 +404,11 @@ STARTS = {"start": "earliest", "end": "latest"}
 # The command prints this many records at a time.  It can then commit, and release partitions, even
 # while a slow program reads its output.
 PART_RECORD_COUNT = 200
+# After a signal, the reader of the output has this long to take the last lines, and so has their
+# commit.
+LAST_READ_S = 1.0
+# The command says that it waits for the reader when a wait has taken this long.
+SLOW_READ_S = 10.0
 
 
 def check_group_arguments(namespace: argparse.Namespace) -> None:
@@ -425,7 +430,7 @@ def check_group_arguments(namespace: argparse.Namespace) -> None:
 async def consume_in_group(
     client: Client, namespace: argparse.Namespace, output: BinaryIO, printer: Printer
 ) -> None:
-    """Print to the present end, or until Ctrl-C, and commit the printed records."""
+    """Print to the present end, or until Ctrl-C, and commit the records that the reader has."""
     records = client.consume(
         namespace.topic,
         group=namespace.group,
@@ -434,24 +439,65 @@ async def consume_in_group(
         outage_timeout_s=namespace.timeout or (math.inf if namespace.follow else TIMEOUT_S),
         handler_timeout_s=namespace.handler_timeout,
     )
+    # Whether a record in work is not in the output yet.
+    is_printing = False
     async with records:
-        if namespace.count is None:
-            parts = PartLines(printer.lines_of)
-            async with aclosing(records.batches(PART_RECORD_COUNT)) as batches:
-                async for part in batches:
-                    output.write(b"\n".join(await parts.lines_of(part)) + b"\n")
-                    # Flush now: these records count as processed when the next part is requested.
+        try:
+            # This replaces the caller's watch, which could cancel the last commit.
+            async with (
+                while_somebody_reads(output),
+                aclosing(parts_of(records, namespace.count, printer)) as parts,
+            ):
+                async for format_part in parts:
+                    is_printing = True
+                    output.write(await format_part() + b"\n")
                     output.flush()
-        else:
-            remaining = namespace.count
-            async for record in records:
-                output.write(await printer.line_of(record) + b"\n")
-                output.flush()
-                remaining -= 1
-                if remaining == 0:
-                    break
+                    is_printing = False
+                    # The records count as processed when the next part is requested.
+                    await wait_for_reader(output)
+        except (asyncio.CancelledError, BrokenPipeError):
+            if not is_printing:
+                with suppress(TimeoutError, BrokenPipeError, DistlogError):
+                    await asyncio.wait_for(until_read(output), LAST_READ_S)
+                    await asyncio.wait_for(records.commit(), LAST_READ_S)
+            raise
         # Commit explicitly: the commit at the end of the block would only log a failure.
         await records.commit()
+
+
+async def parts_of(
+    records: GroupConsumer, count: int | None, printer: Printer
+) -> AsyncGenerator[Callable[[], Awaitable[bytes]], None]:
+    """Yield a function for each part of the records, which returns its lines as one text."""
+    part_lines = PartLines(printer.lines_of)
+
+    async def text_of(part: Batch) -> bytes:
+        return b"\n".join(await part_lines.lines_of(part))
+
+    if count is None:
+        async with aclosing(records.batches(PART_RECORD_COUNT)) as batches:
+            async for part in batches:
+                yield partial(text_of, part)
+        return
+    async for record in records:
+        yield partial(printer.line_of, record)
+        count -= 1
+        if count == 0:
+            return
+
+
+async def wait_for_reader(output: BinaryIO) -> None:
+    remark = asyncio.get_running_loop().call_later(SLOW_READ_S, remark_on_slow_reader)
+    try:
+        await until_read(output)
+    finally:
+        remark.cancel()
+
+
+@cache
+def remark_on_slow_reader() -> None:
+    """Print the remark, once."""
+    print_waiting("until the output is read, because --group commits no line that is in a pipe")
 
 
 class PartLines:

@@ -63,7 +63,7 @@ async def read_text(
     file: int, conversion: TextConversion | None
 ) -> AsyncGenerator[bytes | None, None]:
     chunks = read_chunks(file)
-    async for chunk in chunks if conversion is None else unpacked(file, chunks):
+    async for chunk in chunks if conversion is None else unpacked(file, chunks, conversion.warn):
         yield chunk if conversion is None or chunk is None else conversion.text(chunk)
     if conversion is not None:
         yield conversion.text(b"", is_last=True)
@@ -127,10 +127,10 @@ class TextConversion:
         """Begin before the first byte.
 
         Args:
-            warn: Called once with a description of the conversions, if there are any.
+            warn: Called with each remark on the input, such as a description of the conversions.
             keeps_returns: Whether to leave each \\r to the reader of the lines.
         """
-        self._warn = warn
+        self.warn = warn
         self._keeps_returns = keeps_returns
         self._decoder = webencodings.IncrementalDecoder(RAW_BYTES, errors="strict")
         # The newlines in the UTF-16 that was converted so far.
@@ -172,12 +172,12 @@ class TextConversion:
         """Report the remaining warnings.  `last` is the text after the last newline."""
         self._report()
         if not self._has_ended_line and not self._keeps_returns and b"\r" in last[:-1]:
-            self._warn(ONLY_RETURNS)
+            self.warn(ONLY_RETURNS)
 
     def _report(self) -> None:
         """Report the conversions, unless they were already reported."""
         if self._unreported:
-            self._warn(f"{' and '.join(self._unreported)}; {KEEP_ALL}")
+            self.warn(f"{' and '.join(self._unreported)}; {KEEP_ALL}")
             self._unreported = []
 
     def _without_mark(self, chunk: bytes, *, is_last: bool) -> bytes:

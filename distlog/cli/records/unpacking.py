@@ -1,7 +1,7 @@
 """Unpacks an input that is compressed with gzip, and refuses other binary files.
 
-Nobody can take wrong records out of a topic again, and gzip has its checksum at the end.  So a
-regular file is unpacked twice, the first time only to check it.
+Nobody can take wrong records out of a topic again, and gzip has its checksum at the end.  So an
+input is unpacked twice, the first time only to check it.  A pipe is copied to a file for that.
 """
 
 from __future__ import annotations
@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
+import tempfile
 import zlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
+from contextlib import ExitStack
 
 from distlog.cli.records.file_kinds import BEGINNING_SIZE, GZIP, binary_problem
 from distlog.cli.records.input_errors import InvalidInput
@@ -21,29 +23,71 @@ STEP_SIZE = 256 << 10
 GZIP_BITS = 16 + zlib.MAX_WBITS
 # The bytes of an input, with None where a pause begins.
 Chunks = AsyncGenerator[bytes | None, None]
+ZCAT = "pipe it through `zcat`, which passes lines on before their checksum is known"
+COPYING = (
+    "the input is gzip, so nothing is written until it has ended and its checksum is right. If the "
+    f"stream does not end, {ZCAT}"
+)
 
 
-async def unpacked(file: int, chunks: Chunks) -> Chunks:
+async def unpacked(file: int, chunks: Chunks, warn: Callable[[str], None]) -> Chunks:
     """Yield the text in the chunks of an open file.
 
-    Raises InvalidInput for a binary file, and for damaged gzip.
+    Raises InvalidInput, before any text, for a binary file and for damaged gzip.
     """
     is_regular = stat.S_ISREG(os.fstat(file).st_mode)
     position = os.lseek(file, 0, os.SEEK_CUR) if is_regular else 0
     beginning = await _beginning_of(chunks)
-    is_gzip = beginning.startswith(GZIP)
-    if is_gzip:
-        chunks = gunzipped(_joined(beginning, chunks))
-        beginning = await _beginning_of(chunks)
-    if problem := binary_problem(beginning):
-        if is_gzip:
-            raise InvalidInput("the input", f"is gzip, and its content is {problem}")
-        raise InvalidInput("the input", f"is {problem}; --exact cuts it into lines all the same")
-    if is_gzip and is_regular:
-        async for _ in gunzipped(_read_again(file, position)):
-            pass
-    async for chunk in _joined(beginning, chunks):
+    chunks = _joined(beginning, chunks)
+    with ExitStack() as stack:
+        if beginning.startswith(GZIP):
+            if not is_regular:
+                warn(COPYING)
+                file = _temporary_file(stack)
+                chunks = _copied(chunks, file)
+            await _check_gzip(chunks)
+            chunks = gunzipped(_read_again(file, position))
+        elif problem := binary_problem(beginning):
+            problem += "; --exact cuts it into lines all the same"
+            raise InvalidInput("the input", f"is {problem}")
+        async for chunk in chunks:
+            yield chunk
+
+
+async def _check_gzip(chunks: Chunks) -> None:
+    """Read a whole gzip stream.  Raises InvalidInput if it is damaged, or holds a binary file."""
+    content = gunzipped(chunks)
+    if problem := binary_problem(await _beginning_of(content)):
+        raise InvalidInput("the input", f"is gzip, and its content is {problem}")
+    async for _ in content:
+        pass
+
+
+def _temporary_file(stack: ExitStack) -> int:
+    try:
+        return stack.enter_context(tempfile.TemporaryFile()).fileno()
+    except OSError as error:
+        raise _not_copied(error) from None
+
+
+async def _copied(chunks: Chunks, copy: int) -> Chunks:
+    """Yield the chunks, after each has been appended to a file."""
+    async for chunk in chunks:
+        rest = chunk
+        try:
+            while rest:
+                rest = rest[os.write(copy, rest) :]
+        except OSError as error:
+            raise _not_copied(error) from None
         yield chunk
+
+
+def _not_copied(error: OSError) -> InvalidInput:
+    problem = (
+        f"is gzip, and cannot be copied to a temporary file for its check ({error.strerror}): set "
+        f"TMPDIR to a directory with space, or {ZCAT}"
+    )
+    return InvalidInput("the input", problem)
 
 
 async def _beginning_of(chunks: Chunks) -> bytes:
@@ -89,7 +133,7 @@ async def gunzipped(chunks: Chunks) -> Chunks:
                 content = member.decompress(data, STEP_SIZE)
             except zlib.error as error:
                 cause = str(error).rpartition(": ")[2]
-                problem = f"is damaged gzip ({cause}), so its lines may be wrong: get another copy"
+                problem = f"is damaged gzip ({cause}): get another copy"
                 raise InvalidInput("the input", problem) from None
             data = member.unused_data if member.eof else member.unconsumed_tail
             has_more = len(content) == STEP_SIZE

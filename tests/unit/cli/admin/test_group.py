@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from distlog import SyncClient
+from distlog import Client, SyncClient
 from distlog.cli.admin import group
 from distlog.cli.main import main
 from distlog.cli.records import consume
+from distlog.cli.records.lines import wait_until_readable
 from distlog.errors import GroupNotEmpty
 from distlog.testing import Cluster
 from tests.support.commands import Finished, finish, parsed, start
@@ -67,7 +68,7 @@ def test_exit_of_the_command(distlog: Cluster, row: list[str]) -> None:
     arguments = ("consume", distlog.topic, "--group", group_name, "--server", distlog.address)
 
     async def ended() -> Finished:
-        if "blocks" in way:
+        if "does not read" in way:
             reading, output = os.pipe()
             process = await start(*arguments, stdout=output)
             os.close(output)
@@ -97,13 +98,44 @@ def test_exit_of_the_command(distlog: Cluster, row: list[str]) -> None:
 
     with SyncClient(distlog.address) as log:
         with log.producer(distlog.topic) as producer:
-            producer.produce_batch([b"a", bytes(1 << 19) if "blocks" in way else b"b"])
+            producer.produce_batch([b"a", bytes(1 << 19) if "does not read" in way else b"b"])
         log.reset_group(group_name, "earliest", topic=distlog.topic)
         finished = asyncio.run(ended())
         left = log.describe_group(group_name)
     assert (finished.code, bool(finished.error)) == (int(code), code == "1")
     assert bool(finished.output) == (continues == "behind the printed records")
     assert (left.members, left.partitions[0].offset) == ((), len(finished.output.split()))
+
+
+@pytest.mark.parametrize("flags", [(), ("-n", "3")])
+@pytest.mark.parametrize("line_count", [1, 3])
+@pytest.mark.parametrize("ending", ["reader", "signal"])
+async def test_lines_in_a_pipe_are_not_committed(
+    distlog: Cluster, flags: tuple[str, ...], line_count: int, ending: str, monkeypatch
+) -> None:
+    monkeypatch.setattr(consume, "LAST_READ_S", 0.05)
+    name = f"{distlog.topic}-pipe"
+    arguments = (distlog.topic, "--group", name, "--follow", *flags, "--server", distlog.address)
+    reading, writing = os.pipe()
+    async with Client(distlog.address) as client:
+        async with client.producer(distlog.topic) as producer:
+            await producer.produce_batch([b"a", b"b", b"c"])
+        await client.reset_group(name, "earliest", topic=distlog.topic)
+        with io.FileIO(reading) as reader, io.FileIO(writing, "w") as output:
+            command = asyncio.create_task(
+                consume.consume(parsed(consume, None, *arguments), output)
+            )
+            for _ in range(line_count):
+                await wait_until_readable(reading)
+                reader.read(2)
+            if ending == "reader":
+                reader.close()
+            else:
+                command.cancel()
+            await asyncio.gather(command, return_exceptions=True)
+        (partition,) = (await client.describe_group(name)).partitions
+    # Without -n, the three lines are one batch.
+    assert partition.offset == (line_count if flags or line_count == 3 else 0)
 
 
 @pytest.mark.parametrize("flags", [(), ("--json",)])

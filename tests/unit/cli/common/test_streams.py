@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
 
 import pytest
 
-from distlog.cli.common.streams import WholeWriter
+from distlog.cli.common.streams import WholeWriter, until_read
 from distlog.cli.records.lines import wait_until_readable
 from tests.support.commands import environment, finish, start
 from tests.support.fake_cluster import FakeCluster
@@ -150,3 +152,24 @@ def test_interrupted_write_is_not_repeated_at_the_exit() -> None:
     command = [sys.executable, "-c", INTERRUPTED_WRITE]
     done = subprocess.run(command, capture_output=True, env=environment())
     assert (done.returncode, done.stdout, done.stderr) == (0, b"on", b"")
+
+
+def socket_pair() -> list[int]:
+    return [each.detach() for each in socket.socketpair()]
+
+
+@pytest.mark.parametrize("make_ends", [os.pipe, socket_pair])
+@pytest.mark.parametrize("takes_all", [True, False])
+async def test_wait_ends_when_the_reader_has_all_or_has_gone(make_ends, *, takes_all: bool) -> None:
+    reading, writing = make_ends()
+    with io.FileIO(writing, "w") as output:
+        output.write(b"a\nb\n")
+        os.read(reading, 2)
+        waiting = asyncio.create_task(until_read(output))
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        if takes_all:
+            os.read(reading, 2)
+        os.close(reading)
+        (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
+    assert outcome is None if takes_all else isinstance(outcome, BrokenPipeError)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import bz2
 import gzip
 import io
@@ -9,6 +10,7 @@ import json
 import lzma
 import os
 import tarfile
+import tempfile
 import zipfile
 import zlib
 from contextlib import aclosing
@@ -23,7 +25,7 @@ from pyarrow import orc, parquet
 from distlog.cli.records import produce
 from distlog.cli.records.file_kinds import DocumentCheck, binary_problem
 from distlog.cli.records.lines import TextConversion, read_lines
-from distlog.cli.records.unpacking import STEP_SIZE, Chunks, gunzipped, unpacked
+from distlog.cli.records.unpacking import COPYING, STEP_SIZE, Chunks, gunzipped, unpacked
 from distlog.errors import InvalidRequest
 from tests.support.commands import parsed
 from tests.support.fake_cluster import FakeCluster
@@ -77,16 +79,46 @@ async def test_damaged_file_writes_nothing(tmp_path: Path) -> None:
         assert cluster.log == []
 
 
-async def test_pipe_gives_whole_lines_at_once() -> None:
+async def from_pipe(data: bytes, said: list[str]) -> list[bytes]:
+    """Return the first lines that a pipe with these bytes gives."""
+    reading, writing = os.pipe()
+    os.write(writing, data)
+    os.close(writing)
+    with io.FileIO(reading):
+        async with aclosing(read_lines(reading, TextConversion(said.append))) as lines:
+            return await anext(lines)
+
+
+async def test_pipe_is_checked_before_its_first_line() -> None:
+    packed = gzip.compress(b"a\nb\n")
+    said: list[str] = []
+    assert await from_pipe(packed, said) == [b"a", b"b"]
+    for damaged in packed[:-1], packed[:-8] + bytes(8), packed + b"more\n":
+        with pytest.raises(InvalidRequest, match=r"cut off|damaged"):
+            await from_pipe(damaged, said)
+    assert said == [COPYING] * 4
+
+
+async def test_endless_gzip_is_announced_at_once() -> None:
     packer = zlib.compressobj(wbits=31)
     reading, writing = os.pipe()
-    os.write(writing, packer.compress(b"whole\nhal") + packer.flush(zlib.Z_SYNC_FLUSH))
-    with io.FileIO(reading):
-        async with aclosing(read_lines(reading, TextConversion(print))) as lines:
-            assert await anext(lines) == [b"whole"]
-            os.close(writing)
-            with pytest.raises(InvalidRequest, match="cut off"):
-                await anext(lines)
+    os.write(writing, packer.compress(b"line\n") + packer.flush(zlib.Z_SYNC_FLUSH))
+    is_said = asyncio.Event()
+    with io.FileIO(reading), io.FileIO(writing, "w") as end:
+        async with aclosing(read_lines(reading, TextConversion(lambda _: is_said.set()))) as lines:
+            first = asyncio.ensure_future(anext(lines))
+            await is_said.wait()
+            assert not first.done()
+            end.write(packer.flush())
+            end.close()
+            assert await first == [b"line"]
+
+
+@pytest.mark.parametrize("path", ["/dev/full", "/no/such/directory"])
+async def test_failed_copy_names_zcat(monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+    monkeypatch.setattr(tempfile, "TemporaryFile", lambda: io.FileIO(path, "r+"))
+    with pytest.raises(InvalidRequest, match=r"cannot be copied.*zcat"):
+        await from_pipe(gzip.compress(b"a\n"), [])
 
 
 async def test_expansion_comes_in_steps() -> None:
@@ -107,7 +139,8 @@ async def test_mutated_gzip_is_right_or_refused(seed: int) -> None:
             start = random.randrange(3, len(data))
             data[start : start + random.choice([0, 1, 999])] = random.randbytes(random.randrange(2))
         with io.FileIO(os.devnull) as device:
-            chunks = unpacked(device.fileno(), in_chunks(bytes(data), random.choice([1, 7, 999])))
+            chunks = in_chunks(bytes(data), random.choice([1, 7, 999]))
+            chunks = unpacked(device.fileno(), chunks, lambda _: None)
             try:
                 content = b"".join([each async for each in chunks if each])
             except InvalidRequest:
