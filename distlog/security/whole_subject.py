@@ -19,7 +19,7 @@ from distlog.security.users import User, groups_of
 
 KEYWORDS = ("CN", "C", "L", "ST", "O", "OU", "STREET", "DC", "UID")
 ESCAPED = re.compile(r'[,=+<>#;"\\]|\A | \Z')
-# Each gRPC call brings its certificate again, and parsing one takes 30 us.
+# Each gRPC call brings its certificate again, and parsing one takes 20 us.
 CERTIFICATE_COUNT_MAX = 1024
 # In DER, this bit says that the other bits count the bytes of a length.
 LONG_LENGTH = 0x80
