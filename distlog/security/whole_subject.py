@@ -29,8 +29,8 @@ def aliases_of(user: User | None, auth_context: Mapping[str, Sequence[bytes]]) -
     """Return the further names of a caller.  After a login, its certificate does not count."""
     if user is not None:
         return groups_of(user)
-    if told := auth_context.get(WHOLE_SUBJECT):
-        name = told[0].decode()
+    if passed := auth_context.get(WHOLE_SUBJECT):
+        name = passed[0].decode()
     else:
         name = whole_subject_in(certificate_of(auth_context))
     return frozenset((name,)) if name else NO_ALIASES
