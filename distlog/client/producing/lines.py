@@ -43,7 +43,7 @@ class Lines:
 
     def join(
         self, serial: int, key: bytes | None, partition: int | None, shards: Mapping[int, object]
-    ) -> Place:
+    ) -> Ticket:
         """Put a call at the end of its record's line.
 
         Args:
@@ -54,7 +54,7 @@ class Lines:
         line = self.line_of(key, partition)
         line[serial] = None
         self.count += 1
-        return Place(self, line, serial)
+        return Ticket(self, line, serial)
 
     def line_of(self, key: bytes | None, partition: int | None) -> Line:
         if not self._shards or (key is None and partition is None):
@@ -80,8 +80,8 @@ class Lines:
             await self._left.wait()
 
 
-class Place:
-    """A call's place in its line.  As a context manager, it leaves the line at the end."""
+class Ticket:
+    """Stands for a call in its line.  As a context manager, it leaves the line at the end."""
 
     __slots__ = ("_line", "_lines", "serial")
 
@@ -90,7 +90,7 @@ class Place:
         self._line = line
         self.serial = serial
 
-    def __enter__(self) -> Place:
+    def __enter__(self) -> Ticket:
         return self
 
     def __exit__(self, *_exception: object) -> None:
