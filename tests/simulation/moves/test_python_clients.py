@@ -147,6 +147,7 @@ async def test_released_client_follows(shards, *, way):
                 writing = asyncio.create_task(write(KEYS[number]))
                 await asyncio.sleep(0.5 * number)
             await writing
+            await moving.finish(shards)
         await in_doubt_during(moving.move(shards, "t", to=1), write(KEYS[4]))
         assert await values_in(client) == KEYS[:5]
 

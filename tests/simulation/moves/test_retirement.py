@@ -90,6 +90,8 @@ async def test_python_clients_go_on(shards, *, target, idle_s, stops, make_clien
         await asyncio.sleep(idle_s)
         async with asyncio.timeout(5):
             await use_all()
+        # A removed node that still runs can hold each client's first write for 3 s.
+        async with asyncio.timeout(5):
             await (await unused_producer.produce(new_value(), key=b"k"))
             assert await values_in(admin) == written
 
