@@ -10,6 +10,7 @@ from typing import Literal, TypeVar
 
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectInfo, ObjectStore
+from distlog.cluster.maintenance.heartbeats import FORKED
 from distlog.errors import ObjectStoreFailed
 from distlog.state.configs import NO_CONFIGS
 from distlog.state.settings import TopicSettings
@@ -29,10 +30,18 @@ TIERED = TopicSettings(configs=NO_CONFIGS.changed(CONFIGS.items()))
 class FaultyStore:
     """An object store with faults.  Without faults it only counts the calls.
 
-    By default the objects are on a simulated disk of their own.
+    By default the objects are on a simulated disk of their own.  Unless `may_fork` is set, a leader
+    that takes a heartbeat for that of another history fails the test.
     """
 
-    def __init__(self, inner: ObjectStore | None = None, random: Random | None = None) -> None:
+    def __init__(
+        self,
+        inner: ObjectStore | None = None,
+        random: Random | None = None,
+        *,
+        may_fork: bool = False,
+    ) -> None:
+        self._may_fork = may_fork
         if inner is None:
             disk = SimulatedDisk()
             disk.make_directory("/store")
@@ -53,6 +62,7 @@ class FaultyStore:
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
         data = b"".join(chunks)
+        assert self._may_fork or not key.endswith(f"/{FORKED}"), "a false alarm of a fork"
         self.counts["put_size"] += len(data)
         self._call("put", key, lambda: self.inner.put(key, [data]))
 

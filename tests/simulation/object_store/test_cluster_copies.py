@@ -88,7 +88,7 @@ async def restart_leader(cluster, down_s):
 
 def run_two_copies(seed):
     random = Random(seed)
-    store = FaultyStore(random=Random(seed))
+    store = FaultyStore(random=Random(seed), may_fork=True)
     deleted = []
 
     def note_deletion(operation, key):
@@ -160,7 +160,7 @@ def test_copy_deletes_objects_without_heartbeats(monkeypatch):
 
 
 def test_copy_waits_for_an_original_with_rare_heartbeats():
-    store = FaultyStore()
+    store = FaultyStore(may_fork=True)
     hourly = ReplicatedLogSettings(retention_interval_s=0.2)
 
     async def story(original):
@@ -179,7 +179,7 @@ def test_copy_waits_for_an_original_with_rare_heartbeats():
 
 @pytest.mark.parametrize("failing", [{"put"}, {"put", "get", "list", "delete"}])
 def test_outage_of_the_store_expires_no_heartbeat(failing):
-    store = FaultyStore()
+    store = FaultyStore(may_fork=True)
 
     def fail(operation, _key):
         if operation in failing:
@@ -340,7 +340,7 @@ def test_cluster_deletes_garbage_during_a_rolling_upgrade():
 
 
 def test_copy_and_an_original_of_the_last_release_spare_each_other():
-    store = FaultyStore()
+    store = FaultyStore(may_fork=True)
 
     async def story(original):
         await created(original, 10)
@@ -382,7 +382,7 @@ def test_cluster_that_goes_back_to_its_last_state_deletes_garbage():
 
 def run_stopped_original(seed):
     random = Random(seed)
-    store = FaultyStore()
+    store = FaultyStore(may_fork=True)
     durability = random.choice(list(Durability))
 
     async def story(original):
@@ -441,7 +441,7 @@ def test_copy_spares_a_stopped_original(seed):
 
 @pytest.mark.parametrize("sign", ["term", "commit index"])
 def test_copy_without_tiered_topics_notices_its_original_at_once(sign):
-    store = FaultyStore()
+    store = FaultyStore(may_fork=True)
     # With durability OS, a leader's first heartbeats have no commit index.
     durability = Durability.OS if sign == "term" else Durability.FSYNC
 
