@@ -22,6 +22,7 @@ from distlog.server.common.gate import Gate
 from distlog.server.common.limits import SERVER_CONNECTION_COUNT_MIN, ServerLimits
 from distlog.server.grpc.listen import Listener
 from distlog.server.grpc.node_facts import NodeFacts
+from distlog.storage.journal_marks import keep_synced_mark
 from tests.support.one_node import TIMESTAMP_MS, OneNode, one_node
 
 # Each channel has its own connections, accepts messages of any size, and never retries.
@@ -100,7 +101,9 @@ async def drain_calls() -> None:
     A completion that gRPC delivers after its event loop has closed would be reported in a later
     test.
     """
-    calls: set[Any] = asyncio.all_tasks() - {asyncio.current_task()}
+    others: set[Any] = asyncio.all_tasks() - {asyncio.current_task()}
+    # The node outlives its listener, and keeps its mark until it stops.
+    calls = {each for each in others if keep_synced_mark.__name__ not in repr(each)}
     if calls:
         await asyncio.wait(calls, timeout=10)
 
