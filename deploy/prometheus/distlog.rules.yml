@@ -348,7 +348,8 @@ groups:
           summary: "the journal of {{ $labels.instance }} is at its limit"
           runbook: docs/operate/alerts.md#distlogjournalfull
       - alert: DistlogCertificateExpires
-        expr: distlog_certificate_warning_timestamp_seconds <= time()
+        expr: >-
+          distlog_certificate_warning_timestamp_seconds <= time()
         for: 0m
         labels:
           severity: warning

@@ -33,7 +33,10 @@ def healthy() -> dict[str, NodeAnswer]:
         for name in NAMES
     ]
     vitals = log_pb2.Vitals(
-        time_ms=NOW_MS, disk_size=50 * GIB, certificate_expires_ms=NOW_MS + 30 * DAY_MS
+        time_ms=NOW_MS,
+        disk_size=50 * GIB,
+        certificate_expires_ms=NOW_MS + 30 * DAY_MS,
+        certificate_warns_ms=NOW_MS + 16 * DAY_MS,
     )
     shared = {
         "leader_id": "n1",
@@ -86,7 +89,7 @@ def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list
         ("n2", "vitals.oidc_problem", "it is down", "error access n2"),
         ("n2", "vitals.oidc_settings", "another issuer", "warning access"),
         ("n2", "version", "2", "warning version"),
-        ("n3", "vitals.certificate_expires_ms", NOW_MS + DAY_MS, "warning certificate n3"),
+        ("n3", "vitals.certificate_warns_ms", NOW_MS - 1, "warning certificate n3"),
         ("n3", "vitals.authority_expires_ms", NOW_MS - 1, "error certificate n3"),
     ],
 )
