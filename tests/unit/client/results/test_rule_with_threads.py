@@ -102,7 +102,7 @@ def test_every_finished_input_has_a_result(distlog, seed, loop):
         if loop in ("run", "jobs"):
             with log.queue(name, group=name, until_empty=True, attempts=1000) as jobs:
                 return not jobs.take(1)
-        return log.describe_group(name).partitions[0].offset == len(INPUTS)
+        return [each.offset for each in log.describe_group(name).partitions] == [len(INPUTS)]
 
     with SyncClient(distlog.address) as log:
         log.create_topic(f"{name}.out")
