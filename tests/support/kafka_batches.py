@@ -20,17 +20,20 @@ def kafka_batch(
     keys: Sequence[bytes | None] = (),
     producer: tuple[int, int, int] = (-1, -1, -1),
     is_transactional: bool = False,
+    headers: Sequence[list[tuple[str, bytes]]] = (),
 ) -> bytes:
     """Return a batch of these values.
 
-    `timestamps` is one time for all records, or a time for each.  `keys` has a key for each record.
+    `timestamps` is one time for all records, or a time for each.  `keys` has a key for each record,
+    and `headers` has its headers.
 
     `producer` is the id, the epoch and the first record's sequence.
     """
     builder = DefaultRecordBatchBuilder(2, codec, is_transactional, *producer, 1 << 30)
     for number, value in enumerate(values):
         at = timestamps if isinstance(timestamps, int) else timestamps[number]
-        builder.append(number, at, keys[number] if keys else key, value, [])
+        own = headers[number] if headers else []
+        builder.append(number, at, keys[number] if keys else key, value, own)
     return bytes(builder.build())
 
 

@@ -20,6 +20,7 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import InvalidRequest, TooManyDelayedJobs
 from distlog.records.block import Block
 from distlog.records.delays import DELAY_MS_MAX
+from distlog.records.partitions import TopicPartition
 from distlog.state.queues.settings import has_order
 from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX, StoredQueue
 from distlog.state.topics import Partition, Topic
@@ -167,6 +168,19 @@ class Capacity:
                 may_be_full = all_count >= DELAYED_COUNT_MAX or has_order(each.configs)
                 if may_be_full and self.delay_fullness(each) >= 1:
                     raise TooManyDelayedJobs(topic.name)
+
+    def job_expiry_ms(self, name: TopicPartition) -> int:
+        """Return when retention deletes a job that is written now; 0 if never, or it is no job."""
+        replica = self._attachment.attached
+        if replica is None or not (read_ids := replica.state_machine.queues.reader_counts):
+            return 0
+        partition = replica.state_machine.partition_by_name(name)
+        if not isinstance(partition, Partition) or not (age_ms := kept_ms(partition.topic)):
+            return 0
+        # A topic has the id of its first partition.  A queue may not have reached a new one yet.
+        if partition.partition_id in read_ids or partition.topic.topic_id in read_ids:
+            return self._clock.wall_ms() + age_ms
+        return 0
 
     def count_delays(self, partition: Partition, block: Block) -> None:
         """Count the delayed jobs of a block that was proposed."""

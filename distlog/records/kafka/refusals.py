@@ -132,3 +132,15 @@ class BatchMalformed(BatchRefused):
     text = "the record batch is malformed: {problem}"
     kafka_error = 87
     problem: str
+
+
+@dataclass(eq=False)
+class DelayTooLong(BatchRefused):
+    """Retention would delete a delayed job before it is due.  No client repeats it."""
+
+    reason = "KAFKA_DELAY_TOO_LONG"
+    text = (
+        "distlog-deliver-at is beyond the retention, so the topic would delete the job before its "
+        "time: lengthen retention.ms"
+    )
+    kafka_error = 87

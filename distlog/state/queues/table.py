@@ -16,6 +16,7 @@ Invariant: only a reset makes a finished record unfinished again.
 from __future__ import annotations
 
 import struct
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -161,6 +162,8 @@ class QueueTable:
         # The totals of all queues.
         self.position_count = 0
         self.usage = Usage()
+        # By partition id: the number of queues that have a position there, if any has.
+        self.reader_counts: Counter[int] = Counter()
 
     def position(self, name: str, partition_id: int) -> Position | None:
         queue = self.by_name.get(name)
@@ -171,6 +174,7 @@ class QueueTable:
         self.drop(queue, [partition_id])
         queue.positions[partition_id] = position
         self.position_count += 1
+        self.reader_counts[partition_id] += 1
         queue.generation += 1
         self._count(queue, position, 1)
 
@@ -190,6 +194,9 @@ class QueueTable:
             position = queue.positions.pop(partition_id, None)
             if position is not None:
                 self.position_count -= 1
+                self.reader_counts[partition_id] -= 1
+                if not self.reader_counts[partition_id]:
+                    del self.reader_counts[partition_id]
                 queue.generation += 1
                 self._count(queue, position, -1)
 

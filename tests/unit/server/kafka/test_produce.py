@@ -13,8 +13,11 @@ from distlog.errors import (
     OutOfSequence,
     ProducerUnknown,
 )
+from distlog.records.delays import DELIVER_AT
 from distlog.server.kafka.handling.limits import KafkaLimits
 from distlog.server.kafka.wire.error_codes import Code
+from distlog.state.queues.table import Position, StoredQueue
+from distlog.state.settings import SettingsChange
 from tests.support.kafka_batches import GZIP, kafka_batch
 from tests.support.kafka_protocol import CLIENT_ID, SIZE, Key, produce_values, request
 from tests.support.kafka_server import Serving, serve, until
@@ -286,3 +289,32 @@ async def test_response_names_a_limited_number_of_bad_records(
     errors = [each.record_errors for each in answer.responses[0].partition_responses]
     assert [[each.batch_index for each in some] for some in errors] == [[1, 3], [1], [1]]
     assert "set the clock" in errors[0][0].batch_index_error_message
+
+
+@pytest.mark.parametrize("codec", [0, GZIP])
+@run_by(serve)
+async def test_delay_beyond_the_retention_is_refused(server: Serving, *, codec: int) -> None:
+    node = server.node
+    client = await server.connect()
+
+    async def bad_numbers(*delays_ms: int) -> list[int]:
+        now_ms = node.clock.wall_ms()
+        headers = [[(DELIVER_AT, b"%d" % (now_ms + delay_ms))] for delay_ms in delays_ms]
+        batch = kafka_batch([b"job"] * len(headers), codec=codec, headers=headers)
+        answer = await client.call(Key.PRODUCE, 9, produce_values({"default": {0: batch}}))
+        (found,) = answer.responses[0].partition_responses
+        assert found.error_code == (Code.INVALID_RECORD if found.record_errors else 0)
+        return [error.batch_index for error in found.record_errors]
+
+    queues = node.state.queues
+    queue = StoredQueue({})
+    queues.by_name["q"] = queue
+    partition_id = node.state.topic_by_name("default").topic_id
+    queues.put(queue, partition_id, Position(1, 0))
+    assert await bad_numbers(2 * HOUR_MS) == []
+    await node.log.admin.configure_topic("default", SettingsChange(retention_age_ms=HOUR_MS))
+    assert await bad_numbers(0, HOUR_MS // 2) == []
+    assert await bad_numbers(0, 2 * HOUR_MS, *[0] * 50, 2 * HOUR_MS) == [1, 52]
+    assert node.high_watermark() == 3
+    queues.drop(queue, [partition_id])
+    assert await bad_numbers(2 * HOUR_MS) == []
