@@ -51,6 +51,7 @@ from distlog.server.grpc.context import StreamContext
 from distlog.server.grpc.produce import ProduceCalls, ProposedWrite, stamp_of
 from distlog.server.grpc.requests import (
     FIELD_COUNT_MAX,
+    check_default_partition,
     check_field_count,
     check_partition_count,
     not_a_message,
@@ -300,6 +301,7 @@ class ProduceStreamCall:
         partition = partition_of(request)
         self._access.check(request.topic)
         block = self._calls.checker.single_block(request, partition.topic)
+        check_default_partition(self._calls.log, request)
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, 1)

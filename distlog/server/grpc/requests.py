@@ -29,7 +29,7 @@ TOPIC_NAME_LENGTH_MAX = 249
 # could have six million, which would hold up the event loop for many seconds.
 FIELD_COUNT_MAX = 32_768
 # As `ProduceRequest.partition`: the node chooses the partition by the record's key.
-# An absent partition cannot mean "by key", because on the wire it equals partition 0.
+# An absent partition cannot mean "by key", because older stubs leave out partition 0.
 BY_KEY = 0xFFFF_FFFF
 # The event loop hashes the key, which takes several milliseconds at this size.
 HASHED_KEY_SIZE_MAX = 64 << 10
@@ -165,6 +165,35 @@ def partition_by_key(
         return TopicPartition(topic, 0)
     # Bypass the cache, which would keep large keys alive.
     return TopicPartition(topic, partition_of_key.__wrapped__(request.key, partition_count))
+
+
+def check_default_partition(log: ReplicatedLog, request: log_pb2.ProduceRequest) -> None:
+    """Raise InvalidRequest if a key would go to partition 0 only because the request names none."""
+    if request.HasField("partition") or not request.HasField("key"):
+        return
+    if request.partition_count or request.HasField("expected_offset"):
+        return
+    partition_count = several_partitions(log, request.topic)
+    if not partition_count:
+        return
+    is_hashed = len(request.key) <= HASHED_KEY_SIZE_MAX
+    if is_hashed and partition_of_key.__wrapped__(request.key, partition_count) == 0:
+        return
+    problem = (
+        f"is missing, and partition 0 would part the record from the others of its key: send "
+        f"{BY_KEY} for the key's partition, or a number and partition_count = {partition_count}"
+    )
+    raise InvalidRequest("partition", problem)
+
+
+def check_single_partition(log: ReplicatedLog, request: log_pb2.ConsumeRequest) -> None:
+    """Raise InvalidRequest if the offset of a request could belong to several partitions."""
+    if request.needs_single_partition and (count := several_partitions(log, request.topic)):
+        problem = (
+            f"{request.topic or DEFAULT_TOPIC} has {count} partitions, each with offsets of its "
+            f"own: name the one of offset {request.offset}"
+        )
+        raise InvalidRequest("partition", problem)
 
 
 def _not_by_key(obstacle: str) -> InvalidRequest:

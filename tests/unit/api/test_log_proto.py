@@ -72,6 +72,7 @@ def described_fields() -> str:
 def test_field_numbers_and_types_are_stable() -> None:
     """Fields may be added to fields.txt.
 
-    Existing lines never change, because old clients and stored records rely on them.
+    Existing lines never change, because old clients and stored records rely on them.  A field
+    may become optional only if its absence still gives its former default, or an error.
     """
     assert described_fields() == FIELDS.read_text()

@@ -129,18 +129,20 @@ class ProduceResponse(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., duplicate: _Optional[bool] = ..., partition: _Optional[int] = ...) -> None: ...
 
 class ConsumeRequest(_message.Message):
-    __slots__ = ("offset", "topic", "consistency", "min_offset", "partition")
+    __slots__ = ("offset", "topic", "consistency", "min_offset", "partition", "needs_single_partition")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     MIN_OFFSET_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_SINGLE_PARTITION_FIELD_NUMBER: _ClassVar[int]
     offset: int
     topic: str
     consistency: Consistency
     min_offset: int
     partition: int
-    def __init__(self, offset: _Optional[int] = ..., topic: _Optional[str] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ...) -> None: ...
+    needs_single_partition: bool
+    def __init__(self, offset: _Optional[int] = ..., topic: _Optional[str] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., needs_single_partition: _Optional[bool] = ...) -> None: ...
 
 class ConsumeResponse(_message.Message):
     __slots__ = ("record", "offset", "key", "headers", "timestamp_ms", "partition", "is_null")

@@ -9,6 +9,7 @@ from kafka.partitioner.default import murmur2
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
+from distlog.api.record_size import size_metadata
 from distlog.records.partitions import partition_of_key
 from tests.support.grpc_server import Serving, refusal, serve
 from tests.support.paths import ROOT
@@ -41,8 +42,39 @@ async def test_keys_go_to_their_published_partitions(server: Serving) -> None:
 async def test_key_alone_chooses_no_partition(server: Serving) -> None:
     await server.node.create("t", 12)
     assert (await server.log.Produce(by_key())).partition != 0
-    assert (await server.log.Produce(by_key(partition=None))).partition == 0
     assert (await server.log.Produce(by_key(topic=""))).partition == 0
+    for request in by_key(partition=None), by_key(partition=None, key=bytes(65537)):
+        for call in server.log.Produce(request), server.log.ProduceStream([request]).read():
+            refused = await refusal(call)
+            assert type(refused.error) is errors.InvalidRequest
+            assert "send 4294967295" in str(refused.error)
+    assert server.node.high_watermark("t") == 0
+
+
+@run_by(serve)
+async def test_partition_0_can_still_be_chosen(server: Serving) -> None:
+    await server.node.create("t", 12)
+    own_key = next(key for key in map(bytes, range(99)) if partition_of_key(key, 12) == 0)
+    for fields in (
+        {"expected_offset": 0},
+        {"partition": 0},
+        {"partition_count": 12},
+        {"key": None},
+        {"key": own_key},
+        {"topic": ""},
+    ):
+        assert (await server.log.Produce(by_key(**{"partition": None} | fields))).partition == 0
+
+
+@run_by(serve)
+async def test_python_client_of_0_10_0_chooses_partition_0(server: Serving) -> None:
+    await server.node.create("t", 12)
+    producer = await server.log.OpenProducer(log_pb2.OpenProducerRequest())
+    request = by_key(
+        partition=None, producer_id=producer.producer_id, producer_epoch=producer.epoch
+    )
+    assert type((await refusal(server.log.Produce(request))).error) is errors.InvalidRequest
+    assert (await server.log.Produce(request, metadata=size_metadata(10))).partition == 0
 
 
 @run_by(serve)

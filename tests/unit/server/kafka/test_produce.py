@@ -312,7 +312,7 @@ async def test_delay_beyond_the_retention_is_refused(server: Serving, *, codec: 
     partition_id = node.state.topic_by_name("default").topic_id
     queues.put(queue, partition_id, Position(1, 0))
     assert await bad_numbers(2 * HOUR_MS) == []
-    await node.log.admin.configure_topic("default", SettingsChange(retention_age_ms=HOUR_MS))
+    await node.log.admin.change_settings("default", SettingsChange(retention_age_ms=HOUR_MS))
     assert await bad_numbers(0, HOUR_MS // 2) == []
     assert await bad_numbers(0, 2 * HOUR_MS, *[0] * 50, 2 * HOUR_MS) == [1, 52]
     assert node.high_watermark() == 3
