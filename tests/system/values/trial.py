@@ -85,7 +85,7 @@ class Trial:
         try:
             found = way_out(self._topic)
         except (Refused, DistlogError) as error:
-            if way_out is ways.scan and self._names_a_change(str(error)):
+            if way_out is ways.scan and self._names_a_mismatch(str(error)):
                 return
             if way_out is not ways.export_files or not self._names_a_change(str(error)):
                 self._faults.append(f"{name} fails: {error}")
@@ -109,6 +109,11 @@ class Trial:
                     # JSON spells a date as a text, and no header says that a text is one.
                     continue
                 self._faults.append(f"{name}: {column.name}: {drawn!r} arrives as {cell!r} {error}")
+
+    def _names_a_mismatch(self, message):
+        """Tell whether a scan has raised for a column whose values may not fit one type."""
+        columns = (column for columns, _ in self._rows for column in columns)
+        return any(column.name in message and self._may_mismatch(column) for column in columns)
 
     def _names_a_change(self, message):
         return any(name in message for name in self._changed)

@@ -45,25 +45,38 @@ def test_reads_use_the_partition_of_the_offset(log: SyncClient) -> None:
         assert [each.value for each in after] == values[1:]
 
 
-def test_plain_numbers_and_named_partitions_keep_their_meaning(log: SyncClient) -> None:
-    offset = middle_offsets(log)[2]
-    assert log.read("t", int(offset)).value == b"0/1"
-    assert log.read("t", offset, partition=0).value == b"0/1"
-    with pytest.raises(InvalidRequest, match="3 partitions"):
-        next(log.consume("t", start=int(offset)))
-    assert log.trim_topic("t", start_offset=int(offset)) == 1
+def test_plain_number_needs_its_partition(log: SyncClient) -> None:
+    list(log.consume("t", group="g", end="latest"))
+    log.configure_queue("q", {})
+    log.reset_queue("q", "latest", topic="t")
+    for refused in (
+        lambda: log.read("t", 1),
+        lambda: log.read("t", 99, local=True),
+        lambda: log.read("t", 1, min_offset=99),
+        lambda: next(log.consume("t", start=1)),
+        lambda: log.trim_topic("t", start_offset=1),
+        lambda: log.reset_group("g", 1),
+        lambda: log.reset_group("new", 1, topic="t"),
+        lambda: log.reset_queue("q", 1),
+        lambda: log.reset_queue("q", 99, topic="t"),
+    ):
+        with pytest.raises(InvalidRequest, match="3 partitions"):
+            refused()
+    assert [each.start_offset for each in log.describe_topic("t").partitions] == [0, 0, 0]
+    for reset, name in (log.reset_group, "g"), (log.reset_queue, "q"):
+        assert [each.old_offset for each in reset(name, "earliest", dry_run=True)] == [3, 3, 3]
+        (changed,) = reset(name, 1, topic="t", partitions=[2])
+        assert (changed.partition, changed.new_offset) == (2, 1)
 
 
-def test_trim_warns_only_if_it_assumes_the_partition(log: SyncClient, caplog) -> None:
+def test_named_or_only_partition_takes_any_offset(log: SyncClient) -> None:
     first, _, last = middle_offsets(log)
-    log.trim_topic("t", start_offset=first)
-    log.trim_topic("t", start_offset=1, partition=0)
-    log.trim_topic(start_offset=log.produce(b"a") + 1)
-    assert "trim_topic" not in caplog.text
-    assert type(last + 1) is int
-    assert log.trim_topic("t", start_offset=last + 1) == 2
-    log.close()
-    assert "add the argument `partition` topic=t partitions=3 start_offset=2" in caplog.text
+    assert log.read("t", last, partition=0).value == b"0/1"
+    assert log.trim_topic("t", start_offset=first) == 1
+    assert log.trim_topic("t", start_offset=2, partition=0) == 2
+    assert log.read(log.produce(b"a")).value == b"a"
+    assert log.reset_group("g", 1, topic="default")[0].new_offset == 1
+    assert log.trim_topic(start_offset=1) == 1
 
 
 def test_offsets_of_a_single_partition_stay_plain(log: SyncClient) -> None:

@@ -8,7 +8,6 @@ import distlog.client
 # The name of each logger below `distlog.client`, with the modules that use it.
 LOGGERS = {
     "": ["queue_admin"],
-    "admin": ["admin"],
     "callbacks": ["process.callback_thread"],
     "group_member": ["groups.member"],
     "group_session": ["groups.commits", "groups.fetcher", "groups.results", "groups.session"],
