@@ -1427,15 +1427,16 @@ class ProducerStopped(DistlogError):
 
 @dataclass(eq=False)
 class ClientForked(DistlogError):
-    """The producer, consumer, async client or embedded log belongs to the parent of this process.
+    """The producer, consumer, table, async client or embedded log belongs to the parent process.
 
     Nothing was written. Open another one after the fork.
     """
 
     reason = "CLIENT_FORKED"
     text = (
-        "this object belongs to the process that forked this one: open producers, consumers, async "
-        "clients and embedded logs after the fork, and make TLS credentials with tls_credentials()"
+        "this object belongs to the process that forked this one: open producers, consumers, "
+        "tables, async clients and embedded logs after the fork, and make TLS credentials with "
+        "tls_credentials()"
     )
 
 
