@@ -161,6 +161,8 @@ class TopicLoad:
                 self._wake()
 
     async def _apply(self, batch: Received) -> None:
+        if batch.partition == 0 and len(self._readers) > 1:
+            batch = replace(batch, of_several=True)
         offset = batch.wanted.start
         while offset < batch.wanted.stop:
             offset = self._apply_from(batch, offset)

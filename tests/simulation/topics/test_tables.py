@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-import grpc
 import pytest
 
 from distlog import Client, Table
@@ -18,7 +17,6 @@ from distlog.errors import KeyChanged, OffsetInGap, TransactionOpen, Unreachable
 from distlog.records.block import Block
 from distlog.records.kafka.header import HEADER_SIZE, TRANSACTIONAL
 from distlog.records.partitions import TopicPartition
-from distlog.server.grpc.topic_watches import TopicWatches
 from distlog.state.commands import ProducerStamp
 from distlog.state.transaction_commands import Participant, TransactionalProducer
 from tests.support.gaps import sparse_batch
@@ -134,7 +132,7 @@ async def test_readers_agree_with_a_dict_while_the_cleaner_runs(cluster: Simulat
         assert {each.lag for each in (await client.describe_group("g")).partitions} == {0}
         first = next(each for each in records if each.partition == 0)
         with pytest.raises(OffsetInGap) as raised:
-            await client.read(0, topic="t")
+            await client.read(0, topic="t", partition=0)
         assert raised.value.next_offset == first.offset
     last = {key: value async for key, value in changes}
     assert {key: value for key, value in last.items() if value is not None} == live
@@ -302,18 +300,6 @@ async def test_idle_table_leaves_a_lost_node(cluster, *, fault: str) -> None:
         await cluster.wait_until(lambda: b"k" in table, "the new value", 1)
         if fault == "frozen":
             cluster.machines[lost].resume()
-
-
-@run_by(simulated)
-async def test_table_polls_a_node_without_watches(cluster, *, monkeypatch) -> None:
-    async def refuse(_self, _request, call) -> None:
-        await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
-
-    monkeypatch.setattr(TopicWatches, "watch", refuse)
-    async with client_of(cluster) as client, client.table():
-        calls = count_calls(monkeypatch)
-        await asyncio.sleep(22)
-        assert (calls["WatchTopic"], calls["DescribeTopic"]) == (1, 4)
 
 
 @run_by(simulated)

@@ -63,7 +63,7 @@ def test_scan_takes_the_ends_of_consume(log: SyncClient) -> None:
     log.create_topic("ends", partition_count=2)
     for partition in (0, 0, 1):
         log.produce("ends", b"", partition=partition)
-    log.trim_topic("ends", start_offset=1)
+    log.trim_topic("ends", start_offset=1, partition=0)
     for start, partition, count in ("earliest", None, 2), ("earliest", 1, 1), ("latest", None, 0):
         ends = {"start": start, "end": "latest", "partition": partition}
         assert len(log.scan("ends", **ends).to_arrow()) == count

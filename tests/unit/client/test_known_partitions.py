@@ -137,3 +137,17 @@ def test_offset_of_a_job_knows_its_partition(log: SyncClient) -> None:
         for _, job in zip(range(9), jobs, strict=False):
             assert log.read("t", job.offset).value == job.value
             job.accept()
+
+
+def test_offsets_of_tables_and_groups_know_their_partition(log: SyncClient) -> None:
+    log.produce("t", b"keyed", key=b"k", partition=0)
+    with log.table("t") as table:
+        assert log.read("t", table.record(b"k").offset).value == b"keyed"
+    for record in log.consume("t", group="g", end="latest"):
+        assert log.read("t", record.offset).value == record.value
+
+
+def test_job_of_a_single_partition_has_a_plain_offset(log: SyncClient) -> None:
+    log.produce(b"a")
+    with log.queue("default", group="q") as jobs:
+        assert type(next(jobs).offset) is int

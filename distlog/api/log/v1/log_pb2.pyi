@@ -2056,16 +2056,18 @@ class WorkConfirmation(_message.Message):
     def __init__(self, lost: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., lock_ms: _Optional[int] = ..., warning: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., is_ordered: _Optional[bool] = ...) -> None: ...
 
 class PartitionJobs(_message.Message):
-    __slots__ = ("topic", "partition", "partition_id", "jobs")
+    __slots__ = ("topic", "partition", "partition_id", "jobs", "is_of_several")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     PARTITION_ID_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
+    IS_OF_SEVERAL_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     partition_id: int
     jobs: _containers.RepeatedCompositeFieldContainer[Job]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., partition_id: _Optional[int] = ..., jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ...) -> None: ...
+    is_of_several: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., partition_id: _Optional[int] = ..., jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., is_of_several: _Optional[bool] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("offset", "value", "key", "headers", "timestamp_ms", "is_null", "delivery_count", "was_lost", "is_trial")

@@ -117,7 +117,7 @@ def test_table_follows_partitions_trims_and_deletion(log: SyncClient) -> None:
         assert table[b"new key"] == b"v"
         for key in keys[1:]:
             log.produce("changing", b"new", key=key)
-        log.trim_topic("changing", start_offset=1)
+        log.trim_topic("changing", start_offset=1, partition=0)
         assert table.latest(keys[0]) is None
         assert (
             table == log.table("changing") == {b"new key": b"v"} | dict.fromkeys(keys[1:], b"new")
