@@ -49,8 +49,7 @@ async def require_unclaimed(
         limits=settings.peer_limits,
         transient_refusals=(NO_MEMBER,),
     )
-    # Other shards dial again.  A refusal would tell them that this node has another version.
-    network.accept_link = lambda transport: transport.abort()
+    network.accept_link = _drop_link
     try:
         await network.start()
     except AddressUnavailable:
@@ -64,6 +63,13 @@ async def require_unclaimed(
         await network.stop()
     if claim.done():
         raise ConfigurationInvalid("--data-dir", _problem(settings, claim.result()))
+
+
+def _drop_link(transport: asyncio.Transport) -> None:
+    """Hang up on another shard, which dials again.  A refusal would speak of another version."""
+    # The network has given the transport away, and must not hear of its end.
+    transport.set_protocol(asyncio.Protocol())
+    transport.abort()
 
 
 def _problem(settings: NodeSettings, hello: Hello) -> str:

@@ -15,7 +15,9 @@ from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import PEER_PORT
+from tests.support.simulated_shards import SimulatedShards, sharded
 from tests.support.stories import THREE, block, records_of, settled, simulated, wait_for_leader
+from tests.support.watch import Watch
 
 
 async def grown(cluster: SimulatedCluster) -> Machine:
@@ -110,6 +112,21 @@ async def test_waiting_joiners_do_not_stop_the_first_node(cluster: SimulatedClus
     for name in reversed(THREE):
         await cluster[name].start()
     await grown(cluster)
+
+
+@run_by(sharded, 1, node_count=1)
+async def test_waiting_shard_does_not_stop_the_controller(
+    shards: SimulatedShards, *, caplog: pytest.LogCaptureFixture
+) -> None:
+    controller = shards[0]["n1"]
+    controller.kill()
+    controller.wipe()
+    shards[0].watch = Watch(shards[0].counts, shards[0].failures)
+    await shards.create().start()
+    await controller.start()
+    await shards.ready()
+    assert "version" not in caplog.text
+    assert "Exception" not in caplog.text
 
 
 async def occupy_peer_port(cluster: SimulatedCluster) -> None:
