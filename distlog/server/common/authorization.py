@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from distlog.cluster.coordinators.access import ReplicatedPolicy
 from distlog.cluster.replica.staleness import STALE
-from distlog.errors import ConfigurationInvalid, DistlogError
+from distlog.errors import DistlogError
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
 from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import names_in_pem
@@ -28,7 +28,7 @@ from distlog.security.files import FileReader
 from distlog.security.lockout import watch_for_lockout
 from distlog.security.logins import KnownUsers, Logins
 from distlog.security.peer_name import NODE, peer_name_problem
-from distlog.security.policy import ANY, NO_POLICY, RoleMembership
+from distlog.security.policy import ANY, NO_POLICY, Policy, RoleMembership
 from distlog.security.policy_file import PolicyFile
 from distlog.security.unmatched_names import is_for_anonymous, quota_warnings, subject_warnings
 from distlog.server.common.gate import Gate
@@ -47,8 +47,8 @@ OPEN_WARNING = (
     "with `distlog acl add NAME administer '*'`"
 )
 TWO_POLICIES = (
-    "the cluster has a replicated policy, but this node was given a policy file: remove the "
-    "cluster's rules with `distlog acl`, or start without --acl-policy"
+    "the cluster's rules have changed, but this node ignores them for its policy file: give "
+    "--acl-policy to all nodes, or to none"
 )
 
 
@@ -117,22 +117,19 @@ class Authorization:
         self.gate = Gate(self.authorizer, audit, random_bytes, self._is_node, logins)
         self._tasks: list[asyncio.Task[None]] = []
         self._has_warned = False
+        # With a file: the cluster's own rules, once the node has caught up.
+        self._ignored_policy: Policy | None = None
         self._quota_entities: Collection[tuple[str, str]] = ()
         # The warnings that `_warn_of_names` has logged and whose cause still exists.
         self._name_warnings: set[str] = set()
 
     def start(self) -> None:
-        """Follow changes of the policy from now on.
-
-        Raises ConfigurationInvalid if the cluster has rules and the node has a policy file too.
-        """
+        """Follow changes of the policy from now on."""
         loop = asyncio.get_running_loop()
         self.authorizer.changed.append(self._warn_of_names)
         if self._file is None:
             self.authorizer.changed.append(self._warn_if_open)
         else:
-            if self._policy.current.rules:
-                raise ConfigurationInvalid(key="--acl-policy", problem=TWO_POLICIES)
             self._policy.changed.append(self._warn_about_both)
             self._tasks.append(loop.create_task(self._watch(self._file)))
         logins = self.gate.logins
@@ -222,8 +219,11 @@ class Authorization:
             logger.warning(OPEN_WARNING)
 
     def _warn_about_both(self) -> None:
-        if self._policy.current.rules:
-            logger.error("%s; until then this node uses the file", TWO_POLICIES)
+        before = self._ignored_policy
+        # Until the node has caught up, it replays changes from before it had a file.
+        self._ignored_policy = self._policy.current if self._policy.has_caught_up else None
+        if before is not None and before != self._policy.current:
+            logger.error(TWO_POLICIES)
 
 
 def follow_users(logins: Logins, authorizer: Authorizer) -> None:
@@ -251,7 +251,8 @@ async def follow_policy(
 
     def use() -> None:
         has_users = users is not None and len(users) > 0
-        seems_open = not (is_strict or policy.current.rules or has_users)
+        has_rules = bool(policy.current.rules) and not authorizer.file
+        seems_open = not (is_strict or has_rules or has_users)
         # The rules of a file are never behind.
         is_member = bool(authorizer.file) or policy.began_as_member
         may_decide = policy.has_caught_up or (seems_open and is_member)

@@ -20,7 +20,6 @@ from tests.support.process_cluster import (
     until,
 )
 from tests.system.certificates import Certified
-from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 
 # How many subjects have rules at any one time during the changes.
@@ -173,10 +172,13 @@ async def test_policy_file_reloads_and_excludes_replicated(
     await certified.start()
     assert (await certified.say("admin", "acl", "add", "admin", "*", "*")).status == 0
     await cluster.terminate()
-    policy.write_text("p, admin, *, *\n")
-    both = await run("serve", *plain, "--acl-policy", str(policy))
-    assert both.status == 2
-    assert "start without --acl-policy" in both.errors
+    policy.write_text("p, admin, *, *\np, alice, default, consume\n")
+    # The change to a file needs no moment without rules.
+    node.arguments = [*plain, "--acl-policy", str(policy)]
+    await certified.start()
+    await certified.everywhere("alice", "default", grpc.StatusCode.OUT_OF_RANGE)
+    await certified.everywhere("nobody", "default", grpc.StatusCode.PERMISSION_DENIED)
+    assert "ignores them" not in node.says()
 
 
 async def said(node: NodeProcess, text: str) -> bool:

@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from distlog.base.runtime import SystemClock, ThreadWorker
-from distlog.errors import ConfigurationInvalid
 from distlog.security.audit import AuditLog
 from distlog.security.certificates import CLIENT
 from distlog.security.files import DiskFileReader
 from distlog.security.issue import Authority, general_name
 from distlog.security.policy import Action, Permission
 from distlog.security.rotated_file import RotatedFile
-from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from distlog.server.common.authorization import TWO_POLICIES, Authorization, AuthorizationSettings
+from tests.support.kafka_server import until
 from tests.support.one_node import OneNode, on_node
 
 ROOT = Permission("root", "*", "*")
@@ -26,10 +26,8 @@ ROOT = Permission("root", "*", "*")
 def authorized(
     tmp_path: Path,
     settings: AuthorizationSettings,
-    body: Callable[[Authorization, OneNode], None],
+    body: Callable[[Authorization, OneNode], Awaitable[None]],
 ) -> None:
-    """Run `body`, which must not await."""
-
     async def run(node: OneNode) -> None:
         policy = node.log.policy
         worker = ThreadWorker("audit")
@@ -39,7 +37,7 @@ def authorized(
             policy, settings, DiskFileReader(), audit, lambda size: bytes(size)
         )
         try:
-            body(authorization, node)
+            await body(authorization, node)
         finally:
             await authorization.stop()
             worker.close()
@@ -53,26 +51,26 @@ def with_file(tmp_path: Path) -> AuthorizationSettings:
     return AuthorizationSettings(policy_path=str(path))
 
 
-def test_file_and_replicated_policy_fail_start(tmp_path: Path) -> None:
-    def body(authorization: Authorization, node: OneNode) -> None:
-        node.put_rules((ROOT,))
-        with pytest.raises(ConfigurationInvalid, match="start without --acl-policy"):
-            authorization.start()
+def test_file_wins_over_replicated_policy(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    eve = Permission("eve", "*", "*")
 
-    authorized(tmp_path, with_file(tmp_path), body)
+    async def body(authorization: Authorization, node: OneNode) -> None:
+        def allowed() -> list[str]:
+            is_allowed = authorization.authorizer.is_allowed
+            return [each for each in ("", "eve", "root") if is_allowed(each, Action.CONSUME, "x")]
 
-
-def test_later_replicated_policy_is_logged_not_used(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    def body(authorization: Authorization, node: OneNode) -> None:
+        node.put_rules((eve,))
         authorization.start()
-        node.put_rules((Permission("eve", "*", "*"),))
-        assert not authorization.authorizer.is_allowed("eve", Action.CONSUME, "x")
-        assert authorization.authorizer.is_allowed("root", Action.CONSUME, "x")
+        await until(lambda: node.log.policy.has_caught_up)
+        assert allowed() == ["root"]
+        node.log.policy.set_stale(False)
+        assert caplog.messages == []
+        # Only a node without the file can have made this change.
+        node.put_rules((eve, Permission("*", "*", "*")))
+        assert allowed() == ["root"]
+        assert caplog.messages == [TWO_POLICIES]
 
     authorized(tmp_path, with_file(tmp_path), body)
-    assert [record.levelname for record in caplog.records] == ["ERROR"]
 
 
 @pytest.mark.parametrize("is_reachable", [False, True])
@@ -136,7 +134,7 @@ def test_node_is_identified_by_certificate(
 ) -> None:
     """As on the peer port, a name of this kind counts at any position, and similar names do not."""
 
-    def body(authorization: Authorization, node: OneNode) -> None:
+    async def body(authorization: Authorization, node: OneNode) -> None:
         assert authorization.gate.is_node(pem, "n1") is is_node
         assert not authorization.gate.is_node(pem, "n2")
         assert not authorization.gate.is_node(pem, "")
