@@ -41,6 +41,10 @@ class StoredUser:
         kept = [each for each in self.credentials if each.mechanism not in set_now]
         return StoredUser(self.name, (*kept, *credentials))
 
+    def is_changed_by(self, credentials: tuple[Credential, ...]) -> bool:
+        """Tell whether these credentials replace one of the user's.  A repeated one does not."""
+        return any(self.credential(each.mechanism) not in (None, each) for each in credentials)
+
     def without(self, mechanisms: tuple[Mechanism, ...]) -> StoredUser | None:
         """Return the user without the credentials of these mechanisms; None if none is left."""
         kept = tuple(each for each in self.credentials if each.mechanism not in mechanisms)

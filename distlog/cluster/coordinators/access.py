@@ -180,7 +180,7 @@ class ReplicatedUsers:
         return () if self._state is None else self._state.users.all()
 
     async def set(self, user: StoredUser) -> None:
-        """Add a user, or replace its credentials for the mechanisms that `user` has.
+        """Add a user, or set its credentials as `SetUser` says.
 
         Raises InvalidRequest, UpgradeNeeded, NotLeader, NoLeader, ShuttingDown, and OutcomeUnknown.
         Safe to retry.

@@ -182,7 +182,7 @@ async def test_pending_password_checks_are_limited(
 @run_by(on_node)
 async def test_credentials_change_per_mechanism(node: OneNode) -> None:
     users = node.log.users
-    node.add_user("alice", "one")
+    await users.set(StoredUser("alice", user_with("alice", "one").credentials[:1]))
     await users.set(StoredUser("alice", user_with("alice", "two").credentials[1:]))
     alice = users.find("alice")
     assert alice is not None

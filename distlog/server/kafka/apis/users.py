@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import suppress
 
 from distlog.errors import DistlogError, InvalidRequest, UserNotFound
 from distlog.security.operations import Operation
@@ -120,6 +120,7 @@ async def _alter(
         for each in sorted(upsertions, key=lambda each: each.mechanism)
     )
     removed = tuple(Mechanism(each.mechanism) for each in deletions)
+    before = context.log.users.find(name)
 
     async def alter() -> None:
         user = context.log.users.find(name)
@@ -128,11 +129,13 @@ async def _alter(
             raise UserNotFound(name)
         if credentials:
             await context.log.admin.by_leader(SetUser(StoredUser(name, credentials)))
-        if removed:
-            # The removal comes second, because a user without credentials is deleted.
-            partial_failure = after_change("the password was set") if credentials else nullcontext()
-            with partial_failure:
+        if removed and credentials:
+            # The removal comes second, because a user without credentials is deleted.  A changed
+            # password has removed the other one already.
+            with after_change("the password was set"), suppress(UserNotFound):
                 await context.log.admin.by_leader(RemoveUser(name, removed))
+        elif removed:
+            await context.log.admin.by_leader(RemoveUser(name, removed))
 
     def is_altered() -> bool:
         user = context.log.users.find(name)
@@ -148,14 +151,15 @@ async def _alter(
         return Code.UNACCEPTABLE_CREDENTIAL, error.problem
     except DistlogError as error:
         return controller_code_of(error), str(error)
-    user = context.log.users.find(name)
-    if user is not None and any(each.mechanism not in mechanisms for each in user.credentials):
-        # Kafka keeps it too, but `distlog user add` creates both credentials unasked.
-        logger.warning(
-            "a user's password for the other SCRAM mechanism still works: change it too, or use "
-            "`distlog user` user=%r",
-            name,
-        )
+    after = context.log.users.find(name)
+    if before is not None and after is not None and before.is_changed_by(credentials):
+        kept = set(before.credentials) & set(after.credentials)
+        if kept - set(credentials):
+            logger.warning(
+                "the cluster is not fully upgraded, so a user's old password still works for the "
+                "other SCRAM mechanism: change it too, or use `distlog user` user=%r",
+                name,
+            )
     return NO_ERROR
 
 

@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import NotLeader
 from distlog.security.passwords import Mechanism, is_password_of, salted
 from distlog.server.kafka.wire.error_codes import Code
+from distlog.state.kinds import access
 from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client, Serving, serve
 from tests.support.running import run_by
@@ -108,3 +110,30 @@ async def test_refused_deletion_sets_no_password(server: Serving) -> None:
     both = upsertion("alice", SHA_256), deletion("alice", SHA_512)
     assert await altered(client, *both) == {"alice": Code.RESOURCE_NOT_FOUND}
     assert await described(client) == {}
+
+
+@run_by(serve)
+async def test_changed_password_removes_the_other(server: Serving) -> None:
+    client = await server.connect()
+    for salt in (b"the first salt", b"the second salt"):
+        await altered(client, upsertion("alice", SHA_256, salt=salt))
+        assert await described(client) == {"alice": [1]}
+        # Kafka's tools set both with two requests.  A repeated request changes nothing.
+        for mechanism in (SHA_512, SHA_512, SHA_256):
+            await altered(client, upsertion("alice", mechanism, salt=salt))
+            assert sorted((await described(client))["alice"]) == [1, 2]
+    assert await altered(client, upsertion("alice", 2), deletion("alice", 1)) == {"alice": 0}
+    assert await described(client) == {"alice": [2]}
+
+
+@run_by(serve)
+async def test_other_password_stays_below_its_level(server: Serving, *, monkeypatch, caplog):
+    monkeypatch.setattr(access, "PASSWORD_CHANGE_LEVEL", HIGHEST_LEVEL + 1)
+    client = await server.connect()
+    await altered(client, upsertion("alice", SHA_256))
+    await altered(client, upsertion("alice", SHA_512))
+    assert caplog.messages == []
+    await altered(client, upsertion("alice", SHA_512, salt=b"another salt"))
+    assert await described(client) == {"alice": [1, 2]}
+    (warning,) = caplog.messages
+    assert "old password still works for the other SCRAM mechanism" in warning
