@@ -323,6 +323,8 @@ def _check_journal(
             directory.require_journal_up_to(journal.last_sequence)
             if problem := _lost_end(disk, directory, journal):
                 fault = Fault(journal.path, 0, None, problem, Invariant.JOURNAL_LATEST)
+                # The reader has taken a damaged end for a harmless torn write.
+                journal.notes.clear()
                 directory_survey.faults.append(fault)
     except (JournalDirectoryUnusable, DataDirectoryUnusable) as error:
         fault = Fault(error.path, 0, None, error.problem, Invariant.JOURNAL_PAIRED)

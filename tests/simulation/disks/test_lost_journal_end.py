@@ -89,6 +89,8 @@ async def test_single_node_follows_the_remedy_of_verify(cluster: SimulatedCluste
     survey = survey_directory(machine.disk, "data", deep=True)
     (fault,) = survey.faults
     assert fault.invariant == Invariant.JOURNAL_LATEST
+    assert survey.journal is not None
+    assert not survey.journal.notes
     assert remedy_of(fault, survey).endswith("recover --force-new-cluster --data-dir data")
     force_new_cluster(machine.disk, "data", random=Random(1), now=NOW)
     assert not survey_directory(machine.disk, "data", deep=True).faults

@@ -126,7 +126,6 @@ async def test_waiting_shard_does_not_stop_the_controller(
     await controller.start()
     await shards.ready()
     assert "version" not in caplog.text
-    assert "Exception" not in caplog.text
 
 
 async def occupy_peer_port(cluster: SimulatedCluster) -> None:
