@@ -1,7 +1,7 @@
 """A bundle: one message of a ProduceBatch stream that carries several requests, or responses.
 
 A gRPC message costs more than a small block.  A bundle only saves messages: each part has its own
-checks and its own response (docs/decisions/0122-bundles-of-blocks.md).
+checks and its own response (docs/decisions/speed.md).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Writes use pwrite.  Reads use a map while the file is still written, and pread a
 
 A map and pwrite see the same pages, so a read returns written bytes at once.  Writes do not use the
 map: the first touch of a mapped page may wait for the file system's journal and would block the
-event loop (docs/decisions/0010).  Reads of complete files use no map either: a cold page of a
+event loop (docs/decisions/storage.md).  Reads of complete files use no map either: a cold page of a
 map would stop every thread until the disk has answered.
 
 Space is reserved in steps before it is written, so a full disk raises StorageFull before anything

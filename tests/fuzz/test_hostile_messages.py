@@ -2,7 +2,7 @@
 
 The node reports such messages.
 
-docs/decisions/0011-what-an-accepted-peer-can-do.md lists what only a leader can do, and what stops
+docs/decisions/raft.md lists what only a leader can do, and what stops
 a node on purpose.
 """
 

@@ -62,7 +62,7 @@ FRAMES_PER_SEED = 500
 # A victim is replaced after this many frames, or once few recorded frames match its term.
 FRAMES_PER_VICTIM = 125
 TERMS_MAX = 8
-# Errors that stop a node on purpose.  Only an AppendEntries can cause them (docs/decisions/0011).
+# Errors that stop a node on purpose.  Only AppendEntries can cause them (docs/decisions/raft.md).
 BY_DESIGN = (ConsensusViolated, EntryCorrupt, EntryUnknown)
 RAISES_TERM = (AppendEntries, VoteRequest, TermNotice)
 CAMPAIGNS = (PreVoteReply, TimeoutNow, VoteReply)

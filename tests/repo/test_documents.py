@@ -15,8 +15,8 @@ from tests.repo.pages import BLOCK, PAGES, commands_of_code
 from tests.support.dashboard import is_known
 from tests.support.paths import ROOT
 
-DECISIONS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
 INDEX = ROOT / "docs" / "decisions" / "README.md"
+DECISIONS = sorted(set(INDEX.parent.glob("*.md")) - {INDEX})
 # A link to a page of ours, to a heading of one, or both.
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 # A page, and perhaps a heading, in a comment, a message or an alert.
@@ -128,18 +128,16 @@ def test_code_map_covers_whole_package() -> None:
 
 
 @pytest.mark.parametrize("page", DECISIONS, ids=lambda page: page.name)
-def test_a_decision_is_one_short_page(page: Path) -> None:
-    text = page.read_text("utf-8")
-    assert len(text.splitlines()) <= 40
-    assert text.startswith(f"# {page.name[:4]} ")
-    positions = [
-        text.index(f"**{part}.**") for part in ("Context", "Decision", "Price", "Rejected")
-    ]
-    assert positions == sorted(positions)
+def test_choices_have_price_and_alternatives(page: Path) -> None:
+    choices = page.read_text("utf-8").partition("\n## Trials")[0].split("\n## ")[1:]
+    assert choices
+    for choice in choices:
+        parts = re.findall(r"^\*\*(Price|Rejected)\.\*\*", choice, re.M)
+        assert parts == ["Price", "Rejected"], choice.splitlines()[0]
 
 
 def test_the_index_of_decisions_lists_each() -> None:
-    listed = re.findall(r"^\| \[\d{4}\]\((\S+)\) \|", INDEX.read_text("utf-8"), re.M)
+    listed = re.findall(r"^\| \[.+?\]\((\S+)\) \|", INDEX.read_text("utf-8"), re.M)
     assert sorted(listed) == [page.name for page in DECISIONS]
 
 

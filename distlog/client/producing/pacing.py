@@ -2,7 +2,7 @@
 
 On a fast link it never does: waiting costs little, and larger blocks save CPU time.  On a
 slow link, waiting would add half a round trip to the usual record
-(docs/decisions/0109-requests-overlap-on-slow-links.md).  A slow link also needs small messages:
+(docs/decisions/speed.md).  A slow link also needs small messages:
 the node answers nothing of a message before its last byte has come.
 """
 

@@ -13,7 +13,7 @@ The archiver uploads sealed segments, drops their local copies, and deletes unne
 
 Writes, retention and deletions never wait for the archiver: an upload holds no files, and fails if
 its files are deleted.  After a failure the next round begins again from the replicated state, so a
-lost answer or a deposed leader does no harm (docs/decisions/0048-tiered-storage.md).
+lost answer or a deposed leader does no harm (docs/decisions/retention.md).
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ A heartbeat is *foreign* if no former leader of this history can have written it
 - It names our heartbeat.  A leader names only heartbeats that it saw before a majority confirmed
   its term, and ours did not exist until that term was over.
 
-So no delay, pause or wrong clock causes a report (docs/decisions/0141-leaders-leave-heartbeats.md).
+So no delay, pause or wrong clock causes a report (docs/decisions/retention.md).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@
 A read runs on the event loop and never blocks.  Readers of the same range share its download.
 Every failure is an ObjectStoreFailed.
 
-Three rules keep the downloads close to the reads (docs/decisions/0142-downloads-follow-reads.md):
+Three rules keep the downloads close to the reads (docs/decisions/retention.md):
 
 - A read downloads only the batches that it asks for, or a little more to save a round trip.
 - Reading ahead follows the speed of a reader, so single reads and slow readers cause none.

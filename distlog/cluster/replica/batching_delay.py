@@ -3,7 +3,8 @@
 Clients usually send again as soon as they are answered, and their requests arrive one by one.  If
 the next entry held only the first request, all other requests would wait for that entry, and
 clients would take turns.  So the entry waits until as many commands have arrived as there are
-active callers.  A lone caller is never delayed.  docs/decisions/0049 says why nothing waits longer.
+active callers.  A lone caller is never delayed, and nothing waits longer
+(docs/decisions/speed.md).
 """
 
 from __future__ import annotations

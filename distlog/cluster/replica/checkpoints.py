@@ -9,7 +9,7 @@ None of this work runs inside a Raft tick, and only one checkpoint is in progres
 Deleted records must leave the journal too, but the journal removes only whole files.  So within
 half an interval after any entry, the leader makes all members begin a new journal file (a *roll*).
 Each member's next checkpoint then frees the older files
-(docs/decisions/0053-the-leader-rolls-the-journals.md).  A full cluster rolls by size instead, so
+(docs/decisions/retention.md).  A full cluster rolls by size instead, so
 that checkpoints give its allowance back.
 """
 

@@ -6,7 +6,7 @@
                 -> leader: hand over if a majority has much faster disks
 
 The watch itself needs no disk.  It counts times in ticks, so a paused process does not mistake its
-pause for a slow disk.  docs/decisions/0065-a-slow-disk-gives-up-the-lead.md has the reasons.
+pause for a slow disk.  docs/decisions/raft.md has the reasons.
 """
 
 from __future__ import annotations

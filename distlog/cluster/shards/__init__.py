@@ -52,7 +52,7 @@ Invariants:
   repeated request waits too, even if its answer is "exists" or "not found".
 - No append waits for another shard, except the first of a transaction.
 
-Fencing has three gaps (docs/decisions/0096-a-shard-fences-itself.md):
+Fencing has three gaps (docs/decisions/shards.md):
 - A loss of only the writes since the last no-op record goes unnoticed.
 - A shard that was rolled back serves while it cannot reach the other side.
 - A replaced group still acknowledges writes until it reaches a shard that knows of its replacement.

@@ -11,8 +11,7 @@ A segment keeps both names until its name in the log is durable, because a renam
 
 If this node does not have a checkpoint's last entry, the checkpoint supersedes the whole journal.
 Earlier entries are in the checkpoint, and later entries follow an entry that was never committed.
-Term and vote stay, because this node must never vote twice in a term.  docs/decisions/0019 explains
-this.
+Term and vote stay, because this node must never vote twice in a term (docs/decisions/recovery.md).
 """
 
 from __future__ import annotations

@@ -228,7 +228,7 @@ def _adopted(cluster_id: str, voters: Mapping[str, str]) -> Configuration | None
 # nodes with the same addresses choose the same set.
 #
 # Limit: an empty node cannot know of a node that none of its addresses leads to
-# (docs/decisions/0024-how-empty-nodes-agree.md).
+# (docs/decisions/membership.md).
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 Kafka's clients remember the leader epoch of a partition's name, and ignore a leader with a lower
 one.  Each shard counts its own terms, so a partition's leader epoch is its owner's term plus an
-offset (docs/decisions/0097-one-table-names-the-owners.md).
+offset (docs/decisions/shards.md).
 """
 
 from __future__ import annotations

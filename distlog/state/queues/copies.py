@@ -1,4 +1,4 @@
-"""The names by which `distlog mirror` copies queues to a standby (docs/decisions/0137).
+"""The names by which `distlog mirror` copies queues to a standby (docs/decisions/backups.md).
 
 The mirror reads its source with librdkafka, which has no call for the offsets of share groups.  So
 it sends an OffsetFetch for a name that no group can have, and distlog answers with these entries:

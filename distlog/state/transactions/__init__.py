@@ -1,6 +1,6 @@
 """The replicated state of Kafka's transactions.
 
-The design is in docs/decisions/0044-transactions-without-markers.md.
+The design is in docs/decisions/transactions.md.
 
     table           one row for each transactional id; checks and applies the commands
       participants  the partitions and groups that open transactions have added

@@ -116,7 +116,7 @@ INTENDED = (
     ),
     Difference(
         "The leader epoch is Raft's term, with shards plus "
-        "[an offset](../decisions/0097-one-table-names-the-owners.md). "
+        "[an offset](../decisions/shards.md#one-table-names-the-owners-and-the-leader-epochs). "
         "Every epoch ends at the end of the partition, and "
         "ListOffsets names none",
         "logs hold only committed records, so consumers have no truncation to detect",

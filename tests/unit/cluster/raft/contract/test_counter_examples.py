@@ -172,7 +172,7 @@ def test_paused_follower_gets_backlog_in_one_tick() -> None:
         assert sum(map(len, cluster.queues["a", "b"])) > 2_000_000
 
 
-# --- Why we do not use the library's snapshots and files (docs/decisions/0005) --------------------
+# --- Why we do not use the library's snapshots and files (docs/decisions/raft.md) -----------------
 
 
 def test_snapshot_commits_unverified_entries() -> None:
