@@ -482,6 +482,14 @@ def _(t: Topic) -> Iterator[Any]:
             yield t.page(f"search?q=-&from_time_ms={time_ms}&order={order}"), wanted
 
 
+@way("GET search?from_time_ms=&to_time_ms=")
+def _(t: Topic) -> Iterator[Any]:
+    for time_ms in TIMES:
+        times = f"from_time_ms={time_ms}&to_time_ms={time_ms + 20_000}"
+        wanted = [key for each in PARTITIONS for key in t.page(f"records?partition={each}&{times}")]
+        yield t.page(f"search?q=-&{times}"), wanted
+
+
 @way("GET latest")
 def _(t: Topic) -> Iterator[Any]:
     for each in t.written[::2]:

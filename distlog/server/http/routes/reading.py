@@ -185,8 +185,10 @@ class ReadRoutes:
         Repeat the request with the cursor of the response until that is null. The search covers
         each partition up to the end that it has when the search reaches it.
         """
-        # Here `from_time_ms` only says where to begin, so later records may have older times.
-        wanted = self._decoder.filter_of(call, msgspec.structs.replace(query, from_time_ms=UNSET))
+        # Without an end, `from_time_ms` only says where to begin, and late records still match.
+        from_time_ms = UNSET if query.to_time_ms is UNSET else query.from_time_ms
+        tested = msgspec.structs.replace(query, from_time_ms=from_time_ms)
+        wanted = self._decoder.filter_of(call, tested)
         if wanted is EVERYTHING:
             raise InvalidRequest("query", 'lacks the parameter "q", or another filter')
         access, scanner = await self._admit(call, topic, query.partition)

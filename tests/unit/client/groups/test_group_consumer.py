@@ -229,7 +229,7 @@ def test_new_group_logs_that_it_starts_behind_trimmed_records(
     async def body(client: Client, topic: str) -> None:
         for value in (b"a", b"b", b"c"):
             await client.produce(value, topic=topic, partition=0)
-        await client.trim_topic(topic, start_offset=2)
+        await client.trim_topic(topic, start_offset=2, partition=0)
         async with client.consume(topic, group="late", end="latest") as records:
             assert [each.value async for each in records] == [b"c"]
 
@@ -246,7 +246,7 @@ def test_trimmed_records_are_skipped_with_warning(
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b", b"c")
         await client.reset_group("slow", 0, topic=topic, partitions=[0])
-        await client.trim_topic(topic, start_offset=2)
+        await client.trim_topic(topic, start_offset=2, partition=0)
         async with client.consume(topic, group="slow", end="latest") as records:
             found = [int(each.offset) async for each in records if each.partition == 0]
         assert found == [2]
