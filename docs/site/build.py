@@ -24,7 +24,7 @@ from docs.site.python_pages import python_pages
 ROOT = Path(__file__).resolve().parents[2]
 # The target of a link without a scheme.
 LINK = re.compile(r"\]\(([^)#:\s]+)[)#]")
-# The front matter of a page outside the navigation, such as a decision.
+# The front matter of a page outside the navigation, such as a README among the tests.
 UNLISTED = "---\norphan: true\n---\n"
 
 

@@ -11,7 +11,8 @@ from distlog import __version__
 project = "distlog"
 release = __version__
 root_doc = "README"
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "docs.site.parts"]
+templates_path = ["templates"]
 
 # Headings get the same anchors as on GitHub.
 myst_heading_anchors = 6

@@ -16,6 +16,9 @@ DEFAULT_PARTS = {
     "docs/reference": "Reference",
     "docs/change": "Contribute",
 }
+# The pages in this index's table fold under it.
+DECISIONS = "docs/decisions/README.md"
+ROW = re.compile(r"^\| \[([^\]]+)\]\(([^)#]+)\)", re.M)
 ITEM = re.compile(r"^( *)- \[([^\]]+)\]\(([^)#]+)\)", re.M)
 
 
@@ -40,6 +43,10 @@ def navigation(root: Path) -> dict[str, list[Entry]]:
             siblings = entries[-1].children if indent else entries
             siblings.append(Entry(os.path.normpath(f"docs/{target}"), label))
         parts[section.partition("\n")[0]] = entries
+    for entry in all_entries(parts):
+        if entry.path == DECISIONS:
+            for label, target in ROW.findall((root / DECISIONS).read_text("utf-8")):
+                entry.children.append(Entry(f"docs/decisions/{target}", label))
     listed = {entry.path for entry in all_entries(parts)}
     for directory, caption in DEFAULT_PARTS.items():
         for page in sorted((root / directory).glob("*.md")):

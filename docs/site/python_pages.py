@@ -81,7 +81,7 @@ def directive(public: PublicName) -> str:
     # Napoleon would read a colon in a result's text as the end of a type.
     doc = doc.replace("\nReturns:\n", "\n:returns:\n")
     # In a docstring, an asterisk never begins an emphasis.
-    doc = re.sub(r'(?<=[ "])\*(?=[ "])', r"\\*", doc)
+    doc = re.sub(r'(?<=[ "-])\*(?=[ "])', r"\\*", doc)
     lines += ["", str(GoogleDocstring(doc, Config(), what="function")), ""]
     lines += map(directive, public.members)
     body = textwrap.indent("\n".join(lines), "   ")

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from distlog.cli.main import COMMANDS, parser_of
 from docs.site.command_pages import command_pages
-from docs.site.navigation import Entry, navigation
+from docs.site.navigation import Entry, all_entries, navigation
+from docs.site.parts import INTERNAL
 from tests.support.paths import ROOT
 
 BUILD = """
@@ -31,6 +32,16 @@ def test_navigation_follows_the_index_and_misses_no_page(tmp_path: Path) -> None
         "Concepts": [folded, Entry("docs/concepts/a.md")],
         "More": [Entry("d.md", "D")],
     }
+
+
+def test_internal_pages_are_the_last_part() -> None:
+    parts = navigation(ROOT)
+    caption, last = parts.popitem()
+    assert caption == "Contribute"
+    internal = [entry.path for entry in all_entries({caption: last})]
+    assert "docs/decisions/raft.md" in internal
+    assert [path for path in internal if not path.startswith(INTERNAL)] == []
+    assert [entry.path for entry in all_entries(parts) if entry.path.startswith(INTERNAL)] == []
 
 
 def test_reference_has_every_flag() -> None:
