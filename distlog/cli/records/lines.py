@@ -133,15 +133,14 @@ class TextConversion:
         self.warn = warn
         self._keeps_returns = keeps_returns
         self._decoder = webencodings.IncrementalDecoder(RAW_BYTES, errors="strict")
-        # The newlines in the UTF-16 that was converted so far.
-        self._newline_count = 0
-        self._has_ended_line = False
+        # The whole lines so far.
+        self._line_count = 0
         self._has_windows_ends = False
         # The conversions that were not reported yet.
         self._unreported: list[str] = []
 
     def text(self, chunk: bytes, *, is_last: bool = False) -> bytes:
-        """Return the text in these bytes.
+        """Return the text in these bytes.  Pass its whole lines to `lines` before the next call.
 
         Raises InvalidInput if the mark says UTF-16 but the bytes are not.
         """
@@ -153,25 +152,24 @@ class TextConversion:
         try:
             text: str = self._decoder.decode(chunk, is_last)
         except UnicodeDecodeError as error:
-            line = f"line {self._newline_count + line_number_of(error)}"
+            line = f"line {self._line_count + line_number_of(error)}"
             raise InvalidInput(line, f"{encoding_problem(error)}; {KEEP_ALL}") from None
-        self._newline_count += text.count("\n")
         return text.encode()
 
     def lines(self, lines: list[bytes]) -> list[bytes]:
         """Return whole lines, given without their newlines, as records."""
-        if not self._has_ended_line and lines:
-            self._has_ended_line = True
+        if not self._line_count and lines:
             self._has_windows_ends = lines[0].endswith(b"\r") and not self._keeps_returns
             if self._has_windows_ends:
                 self._unreported.append("removing the \\r of Windows line ends")
             self._report()
+        self._line_count += len(lines)
         return [line.removesuffix(b"\r") for line in lines] if self._has_windows_ends else lines
 
     def end(self, last: bytes) -> None:
         """Report the remaining warnings.  `last` is the text after the last newline."""
         self._report()
-        if not self._has_ended_line and not self._keeps_returns and b"\r" in last[:-1]:
+        if not self._line_count and not self._keeps_returns and b"\r" in last[:-1]:
             self.warn(ONLY_RETURNS)
 
     def _report(self) -> None:

@@ -19,9 +19,12 @@ def converted(chunks: list[bytes]) -> tuple[list[bytes], list[str]]:
     """Return the records and the messages for a file that arrives in these chunks."""
     told: list[str] = []
     conversion = TextConversion(told.append)
-    text = b"".join([*map(conversion.text, chunks), conversion.text(b"", is_last=True)])
-    *lines, last = text.split(b"\n")
-    records = conversion.lines(lines)
+    records: list[bytes] = []
+    last = b""
+    for chunk in chunks:
+        *lines, last = (last + conversion.text(chunk)).split(b"\n")
+        records += conversion.lines(lines)
+    last += conversion.text(b"", is_last=True)
     conversion.end(last)
     return [*records, *([last] if last else [])], told
 
