@@ -8,6 +8,7 @@
     levels                    the cluster levels, which clients and nodes both compare
     lazy_numpy                NumPy, imported at its first use
     tcp_counters              the kernel's byte counters of a gRPC channel
+    unread_bytes              whether the reader of a pipe has taken all bytes
     https                     the same checks of certificates on every version of Python
     tracing, histogram        spans and distributions
     addresses, flags, garbage, listeners, stalls, texts, task_group, threads, version

@@ -9,24 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import io
 import os
 import select
 import stat
 import sys
-import termios
 from collections.abc import AsyncIterator
 from typing import IO, Any
 
+from distlog.base.unread_bytes import has_unread_bytes
 from distlog.cli.common.terminal import abandon_stdout
 
 STANDARD_OUTPUT = 1
 STANDARD_ERROR = 2
 BUFFER_SIZE = 64 << 10
 GONE = select.POLLERR | select.POLLHUP | select.POLLNVAL
-# The request for the number of bytes that nobody has read yet, by the type of the output.
-UNREAD_REQUESTS = {stat.S_IFIFO: termios.FIONREAD, stat.S_IFSOCK: termios.TIOCOUTQ}
 # No event says that a pipe is empty.  A wait polls without a pause for this long, because a quick
 # reader needs less than the shortest timer.  Then each pause is a tenth of the wait so far.
 SPIN_S = 0.001
@@ -139,23 +136,23 @@ async def until_read(output: IO[bytes]) -> None:
     """
     now = asyncio.get_running_loop().time
     began_at = now()
-    while _has_unread_bytes(output):
+    while _is_unread(output):
         waited_s = now() - began_at
         await asyncio.sleep(0 if waited_s < SPIN_S else min(waited_s / 10, POLL_PAUSE_MAX_S))
 
 
-def _has_unread_bytes(output: IO[bytes]) -> bool:
+def _is_unread(output: IO[bytes]) -> bool:
     try:
         file = output.fileno()
-        kind = stat.S_IFMT(os.fstat(file).st_mode)
+        is_socket = stat.S_ISSOCK(os.fstat(file).st_mode)
         # The bytes of a reader that has gone stay in a pipe, so look for the reader first.
         was_gone = bool(_events_of(file) & GONE)
-        has_bytes = any(fcntl.ioctl(file, UNREAD_REQUESTS[kind], bytes(4)))
-    except (KeyError, OSError):
-        # A file, a terminal or a buffer in memory has all bytes at once.
+        has_bytes = has_unread_bytes(file)
+    except OSError:
+        # The output is a buffer in memory, or the system cannot tell.
         return False
     # A socket drops the unread bytes when its reader goes, and then has an error.
-    has_dropped_bytes = kind == stat.S_IFSOCK and _events_of(file) & select.POLLERR
+    has_dropped_bytes = is_socket and _events_of(file) & select.POLLERR
     if (has_bytes and was_gone) or has_dropped_bytes:
         raise BrokenPipeError
     return has_bytes
