@@ -63,11 +63,15 @@ libraries, such as gRPC and NumPy, and logs their names. This does not apply to
 
 | variable | is for |
 |---|---|"""
-ANSWERS_HEAD = """\
+TREE_HEAD = """\
 # Errors
 
-Python programs get these errors as classes of `distlog.errors`, with the details as fields. Other
-gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain `distlog`,
+Python programs get these errors as classes of `distlog.errors`, with the details as fields.
+`except` also catches the classes that are indented below the one that it names:
+"""
+ANSWERS_HEAD = """
+Each class has a *reason*, such as `NO_LEADER` for `NoLeader`, which is its heading below.
+Plain gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain `distlog`,
 and in [text trailers](../reference/grpc.md#errors).
 
 Texts may change. To tell errors of one class apart, use the field `cause`, which some errors of
@@ -123,6 +127,8 @@ def setting_row(setting: Setting) -> str:
 def errors_page() -> Iterator[str]:
     """Yield the lines of docs/use/errors.md."""
     answered = [each for each in all_errors() if each in status.CODES or kafka_names(each)]
+    yield TREE_HEAD
+    yield from error_tree()
     yield ANSWERS_HEAD
     for error in answered:
         code = status.CODES.get(error, grpc.StatusCode.INTERNAL).name
@@ -133,6 +139,30 @@ def errors_page() -> Iterator[str]:
     for error in all_errors():
         if error not in answered:
             yield error_section(error)
+
+
+def error_tree() -> Iterator[str]:
+    """Yield the classes that have subclasses as a nested list, and then all others in one item."""
+    children = sorted(subclasses_of(DistlogError), key=lambda error: error.__name__)
+    yield "- `DistlogError`"
+    for error in filter(subclasses_of, children):
+        yield from error_branch(error, "  ")
+    leaves = [error_link(error) for error in children if not subclasses_of(error)]
+    yield f"  - without subclasses: {', '.join(leaves)}"
+
+
+def error_branch(error: type[DistlogError], indent: str) -> Iterator[str]:
+    yield f"{indent}- {error_link(error)}"
+    for subclass in subclasses_of(error):
+        yield from error_branch(subclass, f"{indent}  ")
+
+
+def subclasses_of(parent: type[DistlogError]) -> list[type[DistlogError]]:
+    return [error for error in all_errors() if parent in error.__bases__]
+
+
+def error_link(error: type[DistlogError]) -> str:
+    return f"[{error.__name__}](#{error.reason.lower()})"
 
 
 def error_section(error: type[DistlogError]) -> str:
