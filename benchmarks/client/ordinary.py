@@ -259,7 +259,7 @@ def write(figures: Sequence[Figure], method: str) -> None:
     write_table("client.ordinary", method, headings, [row(load.label) for load in RATES])
     labels = [load.label for load in (*WRITES, *READS, *TRANSFORMS)]
     # The page shows the parts only for the first load.
-    labels[1:1] = [labels[0] + each.suffix for each in (CLIENT_TIME, NODE_TIME, WALL_TIME)]
+    labels[1:1] = [labels[0] + each.suffix for each in (CLIENT_TIME, NODE_TIME)]
     write_table("client.ordinary.costs", method, headings, list(map(row, labels)))
 
 

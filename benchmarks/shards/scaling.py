@@ -282,20 +282,21 @@ def costs(bench: Bench) -> list[Figure]:
     used = alone + further_count * max(0.0, statistics.median(per_shard))
     left_us = 1e6 * (1 - used)
     widest_us = narrow.median + (further_count - 1) * max(0.0, wide.median - narrow.median)
-    limit = f"calculated for {SHARD_COUNT_MAX} shards,"
+    shards = f"{SHARD_COUNT_MAX} shards (calculated)"
+    transactions = "most transactions, if each writes to"
     return [
         Figure("each data shard", "% of a core", [100 * each for each in per_shard]),
         group,
         narrow,
         wide,
-        Figure(f"{limit} idle", "% of a core", [100 * used]),
+        Figure(f"with {SHARD_COUNT_MAX} idle shards (calculated)", "% of a core", [100 * used]),
         Figure(
-            f"{limit} its core is full with",
-            "members of groups",
+            f"most members of groups, with {shards}",
+            "members",
             [left_us * ROUND_INTERVAL_S / group.median],
         ),
-        Figure(f"{limit} or with transactions on one shard", "a second", [left_us / narrow.median]),
-        Figure(f"{limit} or with transactions on all", "a second", [left_us / widest_us]),
+        Figure(f"{transactions} one of {shards}", "a second", [left_us / narrow.median]),
+        Figure(f"{transactions} all {shards}", "a second", [left_us / widest_us]),
     ]
 
 
