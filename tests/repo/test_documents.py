@@ -152,10 +152,10 @@ def test_changelog_entries_begin_with_highlights_and_steps() -> None:
     for entry in entries:
         version = tuple(int(number) for number in entry.split()[0].split("."))
         headings = re.findall(r"^### (.*)", entry, re.M)
-        if version > (0, 8, 0):
+        if version >= (0, 10, 0):
             assert headings[:2] == ["Highlights", "Steps to upgrade"]
         else:
-            assert headings[0] == "Steps to upgrade"
+            assert headings == ["Steps to upgrade"]
 
 
 def test_references_from_other_files_resolve() -> None:
