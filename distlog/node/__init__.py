@@ -3,6 +3,7 @@
 config          all settings: flags, variables and TOML keys
 membership      how a node forms, joins, finds and leaves its cluster
 node            builds a node from its `settings` and the interfaces of `base`
+synced_mark     records how far the journal is synced
 relay_routes    finds the connection on which a gRPC call is relayed
 real            the real disk, clock and network for a node; the simulation has its own
 monitoring      metrics, health and status

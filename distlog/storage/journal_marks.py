@@ -13,19 +13,14 @@ a mark means nothing after a rejoin or a recovery.  A missing or torn mark means
 
 from __future__ import annotations
 
-import asyncio
 import struct
-from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 
 from distlog.base.disk import Disk
-from distlog.base.runtime import Worker
-from distlog.errors import DescriptorsExhausted, StorageFull
 from distlog.records.block import crc32c
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.whole_files import read_small
 
-SYNCED_INTERVAL_S = 1.0
 # The number, and the checksum.
 MARK = struct.Struct("<QI")
 IS_OLD_COPY = (
@@ -78,25 +73,6 @@ def decode_mark(member: str, data: bytes) -> int | None:
 def synced_sequence(disk: Disk, directory: DataDirectory) -> int:
     """Return a sequence that was durable in this member's journal; 0 if none is known.  Blocks."""
     return JournalMark(disk, directory, directory.synced_path).read() or 0
-
-
-async def keep_synced_mark(
-    disk: Disk, directory: DataDirectory, worker: Worker, durable_sequence: Callable[[], int]
-) -> None:
-    """Store the journal's durable sequence whenever it has risen, until cancelled.
-
-    Raises DiskFailed.
-    """
-    mark = JournalMark(disk, directory, directory.synced_path)
-    stored = 0
-    while True:
-        await asyncio.sleep(SYNCED_INTERVAL_S)
-        sequence = durable_sequence()
-        if sequence > stored:
-            # The older mark stays true, and the next round tries again.
-            with suppress(StorageFull, DescriptorsExhausted):
-                await worker.submit(mark.write, sequence)
-                stored = sequence
 
 
 def mark_old_copy(disk: Disk, directory: DataDirectory, last_index: int) -> None:

@@ -18,11 +18,11 @@ from distlog.api.status import DETAILS_KEY, error_from_status
 from distlog.client.transport.streams import write_request
 from distlog.cluster.discovery.view import DiscoveredNode
 from distlog.errors import DistlogError
+from distlog.node.synced_mark import keep_synced_mark
 from distlog.server.common.gate import Gate
 from distlog.server.common.limits import SERVER_CONNECTION_COUNT_MIN, ServerLimits
 from distlog.server.grpc.listen import Listener
 from distlog.server.grpc.node_facts import NodeFacts
-from distlog.storage.journal_marks import keep_synced_mark
 from tests.support.one_node import TIMESTAMP_MS, OneNode, one_node
 
 # Each channel has its own connections, accepts messages of any size, and never retries.

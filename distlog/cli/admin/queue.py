@@ -61,8 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="`distlog queue describe` lists the settings; an empty value restores Kafka's default",
     )
     for action in (pause, configure):
-        # Neither action asks, but scripts pass the flag.
-        action.add_argument("--yes", action="store_true", help=argparse.SUPPRESS)
+        action.add_argument("--yes", action="store_true", help="no effect: this action never asks")
     redrive = named(
         "redrive",
         "send the dead letters of a queue back; consumer groups of its topics see these records "

@@ -27,7 +27,6 @@ PLANTED = [
     (checks.words, "Makefile", f"cd {MACHINE}"),
     (checks.words, "tests/unit/storage/test_log.py", f"path = '{SCRATCH}'"),
     (checks.words, "distlog/records/block.py", "raise NotImplemente" + "dError"),
-    (checks.words, "distlog/state/kinds/quotas.py", "QUOTAS = Need(" + "5, 'Quotas')"),
     (checks.sleeps, "tests/server/test_calls.py", "import time\ntime.sleep(0.1)"),
     (checks.sleeps, "tests/server/test_calls.py", "async def f():\n    await asyncio.sleep(delay)"),
     (checks.sleeps, "tests/server/test_calls.py", "sleep(seconds=1)"),

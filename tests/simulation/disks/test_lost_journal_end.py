@@ -10,12 +10,12 @@ import pytest
 from distlog.cli.offline.remedies import remedy_of
 from distlog.cluster.snapshot.offline import force_new_cluster, rejoin
 from distlog.errors import CorruptJournal, DiskFailed, StorageFull
+from distlog.node.synced_mark import SYNCED_INTERVAL_S
 from distlog.offline.stopped_node import survey_directory
 from distlog.storage.invariants import Invariant
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.format import file_path
 from distlog.storage.journal.recovery import read_operations
-from distlog.storage.journal_marks import SYNCED_INTERVAL_S
 from tests.simulation.member_changes import join, remove, upgrade
 from tests.support.damage import content, cut, files_of, flipped, torn
 from tests.support.partitions import DEFAULT
