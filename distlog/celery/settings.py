@@ -32,6 +32,8 @@ PREFIX = re.compile(r"[A-Za-z0-9_-]{1,64}")
 RETENTION_CONFIGS = frozenset(["cleanup.policy", "retention.bytes", "retention.ms"])
 # The default of `broker_connection_timeout`.  It must not shorten `timeout_s`.
 DEFAULT_CONNECT_TIMEOUT_S = 4
+# kombu's `max_retries` is not among them, because each send overwrites it with its retry policy.
+WAIT_OPTIONS = frozenset(["timeout_s", "connect_retries_timeout"])
 # Each step may need four topics, and a worker reads at most 100 topics of a queue.
 STEP_COUNT_MAX = 20
 TLS_FILES = ("ca_certs", "certfile", "keyfile")
@@ -103,6 +105,12 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
         connect_timeouts.append(connection.connect_timeout)
     request_s = shortest_s(options.socket_timeout, options.read_timeout, options.write_timeout)
     return client, Open(broker, shortest_s(*connect_timeouts), request_s)
+
+
+def has_default_waits(connection: Connection) -> bool:
+    """Tell whether the app has left it to distlog how long a connection waits for the cluster."""
+    is_set = not WAIT_OPTIONS.isdisjoint(connection.transport_options)
+    return not is_set and connection.connect_timeout == DEFAULT_CONNECT_TIMEOUT_S
 
 
 def shortest_s(*timeouts: Any) -> float | None:

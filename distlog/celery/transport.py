@@ -10,23 +10,26 @@ from typing import Any
 
 import kombu
 from amqp.exceptions import RecoverableConnectionError
-from celery.signals import task_received, worker_init
+from celery.signals import after_task_publish, before_task_publish, task_received, worker_init
 from kombu.asynchronous import Hub
 from kombu.transport import base
 
 from distlog.base.version import __version__
 from distlog.celery.channel import Channel
+from distlog.celery.deadlines import begin_send, end_send
 from distlog.celery.ignored import warn_of_settings
 from distlog.celery.launcher import needs_process, note_worker, start_bridge
 from distlog.celery.link import Link
 from distlog.celery.outages import watch_request
 from distlog.celery.protocol import Doubt
-from distlog.celery.settings import DEFAULT_HOST, DEFAULT_PORT, settings_of
+from distlog.celery.settings import DEFAULT_HOST, DEFAULT_PORT, has_default_waits, settings_of
 from distlog.celery.starts import guard_start
 
 worker_init.connect(note_worker)
 task_received.connect(watch_request)
 task_received.connect(guard_start)
+before_task_publish.connect(begin_send)
+after_task_publish.connect(end_send)
 
 
 class Transport(base.Transport):  # type: ignore[misc]
@@ -96,7 +99,7 @@ class Connection:
 
     def _connect(self) -> Link:
         settings, opening = settings_of(self.client)
-        link = Link(settings)
+        link = Link(settings, limits_sends=has_default_waits(self.client))
         try:
             link.call(opening)
         except BaseException:

@@ -8,6 +8,7 @@ from kombu.exceptions import OperationalError
 from benchmarks.harness.cluster import HOST
 from benchmarks.harness.relays import Relays
 from distlog import SyncClient
+from distlog.celery import deadlines
 from distlog.testing import node
 from tests.support.commands import distlog
 from tests.support.hidden_nodes import hide
@@ -58,6 +59,25 @@ def test_send_gives_up_when_no_node_answers(tmp_path, settings):
         server.kill()
         with pytest.raises(OperationalError, match="no connection within"):
             project.send("note", "second")
+
+
+@pytest.mark.parametrize("backend", [None, "rpc://"])
+def test_attempts_of_a_send_share_a_deadline(tmp_path, monkeypatch, backend):
+    monkeypatch.setattr(deadlines, "WORKERS", [])
+    with (
+        node() as server,
+        Project(tmp_path, f"distlog://{server.address}", result_backend=backend) as project,
+    ):
+        project.send("note", "first")
+        server.pause()
+        with monkeypatch.context() as patch:
+            patch.setattr(deadlines, "SEND_TIMEOUT_S", 0.2)
+            with pytest.raises(OperationalError, match=r"within 0\.2 s"):
+                project.send("note", "second")
+        server.resume()
+        task_id = project.send("note", "third").id
+        with SyncClient(server.address) as log:
+            assert task_id.encode() in [job.key for job in log.consume(project.queue, end="latest")]
 
 
 @pytest.mark.parametrize("keeps_its_name", [True, False])

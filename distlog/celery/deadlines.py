@@ -1,0 +1,52 @@
+"""Ends a send before a web server would kill the process that waits for it.
+
+kombu repeats a failed send, and each attempt waits for the cluster.  So the attempts of one send
+share a deadline.  Workers and beats have none, because Celery drops what they cannot send.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from contextvars import ContextVar
+from typing import Any
+
+from celery import current_app
+from celery.app.defaults import DEFAULTS
+
+from distlog.celery.launcher import WORKERS
+
+# A link notices the deadline up to a second late, and `delay()` must raise within 20 s.
+SEND_TIMEOUT_S = 18.0
+# kombu pauses for less than this between two attempts.
+PAUSE_MAX_S = 3.0
+
+# The deadline of the send in this thread or greenlet, on the monotonic clock.
+DEADLINE_S: ContextVar[float] = ContextVar("distlog_send_deadline_s", default=math.inf)
+
+
+def begin_send(retry_policy: Any = None, **_: Any) -> None:
+    """Receive Celery's signal `before_task_publish`."""
+    is_limited = retry_policy == DEFAULTS["task_publish_retry_policy"] and not _is_worker_or_beat()
+    DEADLINE_S.set(time.monotonic() + SEND_TIMEOUT_S if is_limited else math.inf)
+
+
+def end_send(**_: Any) -> None:
+    """Receive Celery's signal `after_task_publish`."""
+    DEADLINE_S.set(math.inf)
+
+
+def send_deadline_s() -> float:
+    """Return the deadline for a request that begins now; infinity if it has none."""
+    deadline_s = DEADLINE_S.get()
+    # Celery has no signal for a send that has failed, so its deadline may be left.
+    return deadline_s if time.monotonic() < deadline_s + PAUSE_MAX_S else math.inf
+
+
+def _is_worker_or_beat() -> bool:
+    # A pool's process that was not forked knows no worker, but it knows its task.
+    running = current_app.current_worker_task
+    is_in_task = running is not None and not running.request.is_eager
+    # Only `celery beat` loads this module.  Its signal can come before the transport is imported.
+    return bool(WORKERS) or is_in_task or "celery.apps.beat" in sys.modules
