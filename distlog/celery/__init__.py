@@ -15,6 +15,8 @@ A sender runs the bridge in a thread, so that its first task costs no start of P
     outages     requeues a task that could not send its retry or its next step
     starts      begins no task that another worker may have got
     children    keeps the tasks of a prefork pool's children when the connection ends
+    deadlines   ends a send before a web server's timeout
+    scheduler   lets several beats share a schedule; `django_scheduler` for django-celery-beat
     settings    the URL and the options
     ignored     warns of the settings of other brokers that have no effect
     link        the sockets of one connection
@@ -29,7 +31,7 @@ Invariants
 - A requeued task is the same job with one more attempt, never a copy.
 - A send that kombu repeats is the same write, with the same producer id and sequence.
 
-Only the import is public, not the modules.
+Only the import and the names of the schedulers are public, not the modules.
 """
 
 try:

@@ -192,10 +192,17 @@ class Channel(StdChannel):  # type: ignore[misc]
         try:
             if (revocation := tasks.revocation_in(message)) is not None:
                 self._link.call(revocation)
-            self._link.call(tasks.publish_request(message, send_id, timeout_s))
+            request = tasks.publish_request(message, send_id, timeout_s)
+            claim = self._link.call(request)
         except RecoverableConnectionError:
             of_call[FAILED_SEND] = send_id
             raise
+        if request.run is not None and claim != request.run.claim:
+            raise tasks.RunTaken
+
+    def claim_run(self, run: protocol.ClaimRun) -> str:
+        """Store a claim without a task, for scheduler.py.  Return the entry's claim."""
+        return str(self._link.call(run))
 
     # --- Consuming ---
 

@@ -119,6 +119,15 @@ class Bind(Struct, frozen=True):
     is_bound: bool
 
 
+class ClaimRun(Struct, frozen=True):
+    """Replace the claim `seen` of a schedule's entry.  Answered with the claim that it then has."""
+
+    name: str
+    seen: str
+    claim: str
+    beat_id: str
+
+
 class Publish(Struct, frozen=True):
     exchange: str
     routing_key: str
@@ -134,6 +143,8 @@ class Publish(Struct, frozen=True):
     send_id: str = ""
     # The timeout of the app's call.
     timeout_s: float | None = None
+    # The message is stored only with this claim.  The answer is then that of `ClaimRun`.
+    run: ClaimRun | None = None
 
 
 class Revoke(Struct, frozen=True):
@@ -205,6 +216,7 @@ Request = (
     | Purge
     | Bind
     | Publish
+    | ClaimRun
     | Revoke
     | Consume
     | Get
@@ -258,7 +270,7 @@ ACCESS_REFUSED = 403
 NOT_FOUND = 404
 PRECONDITION_FAILED = 406
 
-Reply = Counts | Delivery | Failure | int | None
+Reply = Counts | Delivery | Failure | int | str | None
 REQUESTS = msgspec.msgpack.Decoder(tuple[int, Request])
 REPLIES = msgspec.msgpack.Decoder(tuple[int, Reply | LogLine])
 Pushed = Delivery | Doubt | Failure | LogLine

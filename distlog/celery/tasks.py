@@ -16,7 +16,7 @@ from kombu.utils import json
 from kombu.utils.functional import maybe_list
 
 from distlog.celery.envelope import Envelope
-from distlog.celery.protocol import CONTROL_SUFFIX, PRIORITY_MAX, Publish, Revoke
+from distlog.celery.protocol import CONTROL_SUFFIX, PRIORITY_MAX, ClaimRun, Publish, Revoke
 
 # AMQP's delivery mode for messages that need not be stored.
 TRANSIENT = 1
@@ -27,6 +27,12 @@ CHORD_UNLOCK = "celery.chord_unlock"
 ANY_STAMP = "*"
 # The header with the result of `_began_ms`.  Celery copies it to retries.
 BEGAN = "distlog_began_ms"
+# The header with the fields of a `ClaimRun`.  It is not stored, or Celery would copy it to retries.
+CLAIM = "distlog_claim"
+
+
+class RunTaken(Exception):
+    """Another beat has sent this run."""
 
 
 def publish_request(
@@ -42,6 +48,10 @@ def publish_request(
         began_ms = _began_ms(task)
         envelope.headers = {**envelope.headers, BEGAN: began_ms}
         timed.append(f"{began_ms} {task['id']}".encode())
+    if claim := envelope.headers.get(CLAIM):
+        # A copy, because kombu needs the header again when it repeats the send.
+        envelope.headers = dict(envelope.headers)
+        del envelope.headers[CLAIM]
     return Publish(
         exchange=envelope.exchange,
         routing_key=envelope.routing_key,
@@ -53,6 +63,7 @@ def publish_request(
         priority=_priority(envelope.properties.get("priority")),
         send_id=send_id,
         timeout_s=timeout_s,
+        run=ClaimRun(*claim) if claim else None,
     )
 
 

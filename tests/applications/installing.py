@@ -21,6 +21,13 @@ PYTHON_PACKAGES = {
     # Faust cannot import aiokafka 0.15.
     "faust": ["faust-streaming==0.15.3", "aiokafka==0.14.0"],
 }
+# Without Django and Celery, which the tests have.
+DJANGO_CELERY_BEAT = [
+    "django-celery-beat==2.9.0",
+    "django-timezone-field==7.2.2",
+    "python-crontab==3.4.0",
+    "cron-descriptor==2.3.30",
+]
 MAVEN_ARTIFACTS = {
     "streams": ["org.apache.kafka:kafka-streams:4.4.0"],
     "connect": [
@@ -57,6 +64,16 @@ def python(name: str) -> list[str]:
         _run(directory, *pip, *PYTHON_PACKAGES[name])
         (directory / "installed").touch()
     return [interpreter, str(PROGRAMS / f"{name}_words.py")]
+
+
+def beside_distlog(name: str, packages: list[str]) -> Path:
+    """Return a directory for PYTHONPATH that has these packages, and none of their dependencies."""
+    directory = _directory(name, packages)
+    if not (directory / "installed").exists():
+        pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".")
+        _run(directory, *pip, *packages)
+        (directory / "installed").touch()
+    return directory
 
 
 def java(main_class: str, *names: str) -> list[str]:

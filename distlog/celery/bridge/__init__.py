@@ -15,6 +15,7 @@
     private_queues  queues of one program                 PREFIX.broadcasts, .events, .replies
     overflow        the results of `rpc://` that exceed the memory of their queue
     revocations     revoked tasks                         PREFIX.revoked
+    runs            the claims of beats                   PREFIX.schedule
     topics          creates the topics with fixed names
     failures        errors as AMQP's reply codes
     log_relay       passes a process's log messages to the program

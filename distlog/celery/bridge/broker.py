@@ -13,10 +13,12 @@ from distlog.celery.bridge.bindings import EXTRA_TOPICS, Bindings
 from distlog.celery.bridge.failures import NotDeclared
 from distlog.celery.bridge.private_queues import PrivateQueue, PrivateQueues
 from distlog.celery.bridge.revocations import Revocations
+from distlog.celery.bridge.runs import Runs
 from distlog.celery.bridge.sends import Sends, Writes
-from distlog.celery.bridge.task_queues import TaskQueue
+from distlog.celery.bridge.task_queues import TaskQueue, record_of
 from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
 from distlog.client import Client
+from distlog.client.admin import shards_of_topic
 from distlog.errors import DistlogError, InvalidRequest, NotAuthorized, TopicNotFound
 
 logger = logging.getLogger("distlog.client.celery")
@@ -46,6 +48,7 @@ class Broker:
         # The last check found settings that can lose bindings, and could not correct them.
         self._is_unsafe = False
         self.revocations = Revocations(client, settings.prefix)
+        self.runs = Runs(client, settings.prefix, sends, self._deliver)
         self.private = PrivateQueues(client, settings.prefix)
         self._bindings: Bindings | None = None
         self._task_queues: dict[str, TaskQueue] = {}
@@ -93,7 +96,7 @@ class Broker:
 
         await asyncio.sleep(CHECK_INTERVAL_S)
         while True:
-            checks = [self._check_bindings_topic, self.revocations.ensure_topic]
+            checks = [self._check_bindings_topic, self.revocations.ensure_topic, self.runs.check]
             checks += [queue.check for queue in self._task_queues.values()]
             await asyncio.gather(asyncio.sleep(CHECK_INTERVAL_S), *map(run, checks))
 
@@ -174,14 +177,29 @@ class Broker:
 
     async def publish(self, request: protocol.Publish) -> None:
         """Write a message to its queues.  As in AMQP, a message without any queue is dropped."""
+        with self._sends.attempt(request) as writes:
+            await self._deliver(request, writes)
+
+    async def publish_run(self, request: protocol.Publish, run: protocol.ClaimRun) -> str:
+        """Write a task if its claim succeeds.  Return the entry's claim."""
+        name = request.routing_key
+        if not request.exchange and not self._is_unsafe and await self.bindings.has_queue(name):
+            # The topic may have been deleted or moved.  An ordinary send copes with both.
+            with contextlib.suppress(TopicNotFound, InvalidRequest):
+                topic = await self._task_queue(name).topic_for(request)
+                # A transaction writes to one shard, and the claims are on shard 0.
+                if not any(await shards_of_topic(self.client, topic)):
+                    return await self.runs.claim(run, (topic, record_of(request)))
+        return await self.runs.claim_and_send(run, request)
+
+    async def _deliver(self, request: protocol.Publish, writes: Writes) -> None:
         if self._is_unsafe and request.task_id is not None and not self.is_worker:
             await self._ensure_bindings_topic()
             self._is_unsafe = False
-        with self._sends.attempt(request) as writes:
-            if request.exchange:
-                await self._route(request, writes)
-            else:
-                await self._publish_by_name(request.routing_key, request, writes)
+        if request.exchange:
+            await self._route(request, writes)
+        else:
+            await self._publish_by_name(request.routing_key, request, writes)
 
     async def _publish_by_name(self, name: str, request: protocol.Publish, writes: Writes) -> None:
         if name in self._declared:
@@ -227,4 +245,5 @@ class Broker:
         for queue in self._task_queues.values():
             queue.close()
         self.revocations.close()
+        self.runs.close()
         await self.private.close()

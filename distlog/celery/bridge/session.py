@@ -172,6 +172,10 @@ class Session:
     async def _ask(self, broker: Broker, request: Request) -> Reply:
         """Serve a request that needs the cluster."""
         match request:
+            case protocol.Publish(run=protocol.ClaimRun() as run):
+                return await broker.publish_run(request, run)
+            case protocol.ClaimRun():
+                return await broker.runs.claim(request)
             case protocol.Publish():
                 await broker.publish(request)
             case protocol.Revoke():

@@ -1,0 +1,99 @@
+"""Beats with django-celery-beat, on a database in memory.
+
+python django_beats.py BROKER_URL
+"""
+
+import sys
+import threading
+from datetime import timedelta
+
+import django
+from celery import Celery
+from celery.beat import Service
+from celery.signals import after_task_publish
+from django.conf import settings
+from django.core.management import call_command
+from django.utils.timezone import now
+
+settings.configure(
+    INSTALLED_APPS=["django_celery_beat"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    TIME_ZONE="Europe/Berlin",
+)
+django.setup()
+call_command("migrate", verbosity=0)
+
+from django_celery_beat import models  # noqa: E402
+
+app = Celery(broker=sys.argv[1])
+app.conf.update(timezone="Europe/Berlin", result_expires=None)
+sent = []
+after_task_publish.connect(lambda sender, **_: sent.append(sender), weak=False)
+
+
+def start():
+    return Service(app, scheduler_cls="distlog-django").scheduler
+
+
+def run(*beats):
+    """Tick each beat until it would sleep.  Return the tasks that they have sent."""
+    sent.clear()
+    for beat in beats:
+        assert any(beat.tick() for _ in range(9))
+    return sent
+
+
+def change(name, **fields):
+    row, _ = models.PeriodicTask.objects.update_or_create(name=name, task=name, defaults=fields)
+    return row
+
+
+def one_off_runs_once_each_time_it_is_enabled():
+    past = models.ClockedSchedule.objects.create(clocked_time=now())
+    change("once", clocked=past, one_off=True)
+    first, second = start(), start()
+    second.tick()
+    assert run(first, second) == ["once"]
+    for beats in (second, first), (first, second):
+        assert not models.PeriodicTask.objects.get(name="once").enabled
+        change("once", enabled=True)
+        assert run(*beats) == ["once"]
+
+
+def one_off_survives_its_winner():
+    past = models.ClockedSchedule.objects.create(clocked_time=now())
+    change("crash", clocked=past, one_off=True)
+    winner = start()
+    # The winner dies before it writes to the database.
+    winner._count = lambda *_: None
+    sent.clear()
+    winner.tick()
+    winner.tick()
+    assert sent == ["crash"]
+    assert run(start()) == []
+    assert not models.PeriodicTask.objects.get(name="crash").enabled
+
+
+def interval_is_shared():
+    hour = models.IntervalSchedule.objects.create(every=1, period="hours")
+    change("hourly", interval=hour, last_run_at=now() - timedelta(hours=2))
+    first, second = start(), start()
+    second.tick()
+    assert run(first, second, start()) == ["hourly"]
+
+
+def enabled_row_begins_anew():
+    pause = models.IntervalSchedule.objects.create(every=3, period="seconds")
+    change("paused", interval=pause)
+    beat = start()
+    assert run(beat) == []
+    change("paused", enabled=False)
+    threading.Event().wait(3)
+    change("paused", enabled=True)
+    assert run(beat) == []
+
+
+one_off_runs_once_each_time_it_is_enabled()
+one_off_survives_its_winner()
+interval_is_shared()
+enabled_row_begins_anew()

@@ -1,0 +1,158 @@
+"""Beats that share a schedule at a real node, on a clock that the test sets."""
+
+import contextlib
+import json
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from celery import Celery, beat
+from celery.exceptions import ImproperlyConfigured
+from celery.schedules import crontab
+from kombu import Exchange, Queue
+
+from distlog import SyncClient
+from distlog.celery.scheduler import Scheduler
+from distlog.celery.tasks import CLAIM
+from distlog.testing import node
+from tests.support.issuer import AUDIENCE, running_issuer
+from tests.system.celery.project import disconnect
+
+pytestmark = pytest.mark.slow
+
+HOURLY = {"report": {"task": "report", "schedule": 3600}}
+
+
+class Beats(contextlib.ExitStack):
+    def __init__(self, url, log):
+        super().__init__()
+        self.now = datetime(2026, 1, 1, tzinfo=UTC)
+        self.log = log
+        self.app = self.enter_context(Celery(broker=url, set_as_current=False))
+        self.app.conf.update(timezone="Europe/Berlin", result_expires=None)
+        self.app.now = lambda: self.now.astimezone(self.app.timezone)
+        self.callback(disconnect, self.app)
+        self.prefix = self.app.connection().virtual_host
+
+    def start(self, schedule):
+        self.app.conf.beat_schedule = schedule
+        scheduler = Scheduler(self.app)
+        self.callback(scheduler.connection.release)
+        self.run(scheduler)
+        return scheduler
+
+    def run(self, *schedulers, **later):
+        """Let time pass, and then tick each scheduler until it would sleep."""
+        self.now += timedelta(**later)
+        for scheduler in schedulers:
+            assert any(scheduler.tick() for _ in range(5))
+
+    def sent(self):
+        """Return the headers of each task."""
+        records = self.log.consume(f"{self.prefix}.queue.celery", end="latest")
+        return [json.loads(record.value)["headers"] for record in records]
+
+
+@pytest.fixture
+def beats(distlog, distlog_broker_url):
+    with SyncClient(distlog.address) as log, Beats(distlog_broker_url, log) as made:
+        yield made
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+def test_beats_send_each_run_once(beats, kind):
+    beats.app.conf.task_queues = [Queue("celery", Exchange("tasks", kind), "celery")]
+    schedule = {"report": {**HOURLY["report"], "options": {"headers": {"own": 1}}}}
+    first = beats.start(schedule)
+    second = beats.start(schedule)
+    beats.run(first, second, hours=1)
+    beats.run(second, first, hours=1)
+    beats.run(first, second, minutes=59)
+    sent = beats.sent()
+    assert [headers["own"] for headers in sent] == [1, 1]
+    assert CLAIM not in sent[0]
+
+
+def test_deployments_keep_the_interval_and_catch_up_once(beats):
+    beats.start(HOURLY)
+    for minutes in 40, 20, 600:
+        beats.run(minutes=minutes)
+        beats.start(HOURLY)
+    assert len(beats.sent()) == 2
+
+
+@pytest.mark.parametrize("day", ["2026-03-28", "2026-10-24"])
+def test_summer_time_changes_as_with_one_beat(beats, day):
+    beats.now = datetime.fromisoformat(f"{day}T22:45Z")
+    times = {"night": crontab(30, 2), "morning": crontab(0, 5), "hour": crontab(0), "pause": 5400}
+    schedule = {name: {"task": name, "schedule": when} for name, when in times.items()}
+    shared = [beats.start(schedule), beats.start(schedule)]
+    alone = beat.Scheduler(beats.app)
+    expected = []
+    for _ in range(14):
+        shared.reverse()
+        beats.run(*shared, minutes=30)
+        for entry in list(alone.schedule.values()):
+            if entry.is_due().is_due:
+                expected.append(alone.reserve(entry).task)
+        assert [headers["task"] for headers in beats.sent()] == expected
+    assert set(expected) == set(times)
+
+
+def test_unsendable_run_stops_no_other(beats, caplog):
+    broken = {"task": "broken", "schedule": 3600, "args": [object()]}
+    beats.run(beats.start({"broken": broken, **HOURLY}), hours=1)
+    assert [headers["task"] for headers in beats.sent()] == ["report"]
+    assert caplog.text.count("skipped a run") == 1
+
+
+@pytest.mark.parametrize("damage", ["claim", "schedule", "queue.celery"])
+def test_beat_goes_on_after_damage(beats, damage):
+    scheduler = beats.start(HOURLY)
+    beats.run(scheduler, hours=1)
+    if damage == "claim":
+        beats.log.produce(f"{beats.prefix}.schedule", b"\xff", key=b"claim report")
+    else:
+        beats.log.delete_topic(f"{beats.prefix}.{damage}")
+    beats.run(scheduler, scheduler, hours=1)
+    beats.run(scheduler, hours=1)
+    assert len(beats.sent()) == (3 if damage == "schedule" else 2)
+
+
+def test_run_outlasts_an_outage():
+    with (
+        node() as server,
+        SyncClient(server.address) as log,
+        Beats(f"distlog://{server.address}/shop", log) as beats,
+    ):
+        beats.app.conf.update(task_publish_retry=False, broker_transport_options={"timeout_s": 2})
+        scheduler = beats.start(HOURLY)
+        beats.run(scheduler, hours=1)
+        server.pause()
+        beats.run(scheduler, hours=1)
+        server.resume()
+        beats.run(scheduler)
+        assert len(beats.sent()) == 2
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+def test_documented_rights_suffice(tmp_path, kind):
+    rules = [f"p, oidc:shop, shop.*, {action}" for action in ("produce", "consume", "create")]
+    policy = tmp_path / "policy.csv"
+    policy.write_text("\n".join([*rules, "p, oidc:shop, group:shop.*, consume"]))
+    settings = {"oidc_audience": AUDIENCE, "acl_policy": policy, "insecure_passwords": True}
+    login = {"token_file": tmp_path / "token", "insecure_passwords": True}
+    with running_issuer() as issuer, node(oidc_issuer=issuer.url, **settings) as server:
+        login["token_file"].write_text(issuer.token("shop"))
+        with (
+            SyncClient(server.address, **login) as log,
+            Beats(f"distlog://{server.address}/shop", log) as beats,
+        ):
+            beats.app.conf.broker_transport_options = login
+            beats.app.conf.task_queues = [Queue("celery", Exchange("tasks", kind), "celery")]
+            beats.run(beats.start(HOURLY), beats.start(HOURLY), hours=1)
+            assert len(beats.sent()) == 1
+
+
+def test_other_broker_is_refused():
+    with pytest.raises(ImproperlyConfigured, match="broker_url"):
+        Scheduler(Celery(broker="memory://", set_as_current=False)).tick()
