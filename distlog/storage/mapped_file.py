@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from distlog.base.disk import DiskFile, DiskMap, Octets
-from distlog.errors import DescriptorsExhausted
+from distlog.errors import DescriptorsExhausted, DiskFailed
 
 # The first step of reserved space.  Each further step doubles the file, up to its limit.
 RESERVE_SIZE_MIN = 64 << 10
@@ -131,8 +131,9 @@ class MappedFile:
             self._maps.begin(self)
             try:
                 self._map = self.file.map(self.size, writable=False)
-            except DescriptorsExhausted:
-                # A map needs a descriptor too.
+            except (DescriptorsExhausted, DiskFailed):
+                # A map needs a descriptor too, and some file systems have no shared maps.  If the
+                # disk itself has failed, pread raises.
                 self._maps.end(self)
                 return self.file.read_at(position, size)
             self._view = self._map.view()
