@@ -15,6 +15,8 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 CONFIG = files("distlog.api.log.v1") / "service-config-idempotent.json"
 OPTIONS = [
     ("grpc.service_config", CONFIG.read_text()),
+    # gRPC repeats no request above this size, which is 256 KiB by default.
+    ("grpc.per_rpc_retry_buffer_size", 64 << 20),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 3_000),
 ]

@@ -40,6 +40,8 @@ func connect() *grpc.ClientConn {
 	nodes.InitialState(resolver.State{Addresses: addresses})
 	channel, err := grpc.NewClient("nodes:///"+os.Args[1], grpc.WithResolvers(nodes),
 		grpc.WithDefaultServiceConfig(serviceConfig), grpc.WithKeepaliveParams(pings),
+		// gRPC repeats no request above this size, which is 256 KiB by default.
+		grpc.WithDefaultCallOptions(grpc.MaxRetryRPCBufferSize(64<<20)),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		log.Fatal(err)

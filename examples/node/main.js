@@ -14,6 +14,9 @@ const { Log } = grpc.loadPackageDefinition(definition).log.v1;
 
 const OPTIONS = {
   "grpc.service_config": readFileSync(`${api}/service-config-idempotent.json`, "utf8"),
+  // gRPC repeats no request above the first size, and none while all requests exceed the second.
+  "grpc.per_rpc_retry_buffer_size": 64 << 20,
+  "grpc.retry_buffer_size": 64 << 20,
   "grpc.keepalive_time_ms": 10_000,
   "grpc.keepalive_timeout_ms": 3_000,
   // Without this option, a new channel would reuse the old connections.

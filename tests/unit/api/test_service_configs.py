@@ -3,12 +3,14 @@
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from importlib.resources import files
+from pathlib import Path
 
 import grpc
 import pytest
 
 from distlog.api.log.v1 import log_pb2
 
+EXAMPLE = Path(__file__).parents[3] / "examples" / "grpc_client.py"
 READS = {"Consume", "OffsetForTime", "DescribeTopic"}
 SAFE = READS | {"OpenProducer"}
 METHODS = [
@@ -64,3 +66,20 @@ def test_only_safe_calls_are_repeated(name, repeated, code):
     assert len(handler.attempts) == len(METHODS)
     expected = repeated if code == "UNAVAILABLE" else repeated - READS
     assert {method for method, count in handler.attempts.items() if count > 1} == expected
+
+
+def test_options_of_the_example_repeat_a_large_write():
+    head, _, _ = EXAMPLE.read_text().partition("\ntarget = ")
+    example = {}
+    exec(head, example)
+    handler = FailsOnce(grpc.StatusCode.UNAVAILABLE)
+    with ThreadPoolExecutor(1) as thread:
+        server = grpc.server(thread, [handler])
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        try:
+            with grpc.insecure_channel(f"127.0.0.1:{port}", example["OPTIONS"]) as channel:
+                channel.unary_unary("/log.v1.Log/Produce")(bytes(3 << 20))
+        finally:
+            server.stop(None).wait()
+    assert handler.attempts == {"Produce": 2}
