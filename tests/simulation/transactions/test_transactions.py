@@ -211,6 +211,7 @@ RULES = {
     "lists": (transactions_keep_no_list, ("aborted read",), 0),
     "epochs": (only_windows_fence, ("aborted read",), 12),
     "connections": (without(TransactionCoordinator, "_check_connection"), ("torn", "lost"), 19),
+    "own epoch": (without(TransactionCoordinator, "_ends_own_epoch", True), ("torn", "lost"), 19),
     "stable offsets": (without(GroupOffsets, "unstable", frozenset()), ("not exactly",), 5),
     "timeouts": (without(TransactionCoordinator, "tick"), ("it never happened: the stable",), 0),
     "filter": (without(AbortedRanges, "covers", False), ("aborted read",), 0),

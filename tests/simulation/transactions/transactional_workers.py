@@ -7,7 +7,7 @@ An old worker is never told to stop, so it goes on as a zombie until a node refu
 The workers of partition 0 share a transactional id, as in Faust.
 Each worker of partition 1 has its own id, as in Quix, and only the consumer group fences it.
 
-Half of the workers use transaction.version=2.
+Half of the workers use transaction.version=2, and keep connections to all nodes, as franz-go does.
 The others add their partitions and groups, and keep their epoch.
 
 The network loses responses, and delays requests until after their client has repeated them on
@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
@@ -113,6 +114,17 @@ class Link:
         self._connection: Connection | None = None
         self._destination = ports.cluster
         self._late: set[asyncio.Future[bytes]] = set()
+        # Unused connections by the name of their node, which may lead later.
+        self.spares: dict[str, Connection] = {}
+        self._is_spare = False
+
+    async def open_spares(self) -> None:
+        cluster = self._ports.cluster
+        for machine in cluster.used():
+            if machine is not cluster.leader():
+                with suppress(OSError, TimeoutError):
+                    async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                        self.spares[machine.name] = await self._ports.connect(machine)
 
     async def call(self, api: str, version: int, /, **values: Any) -> Values:
         """Repeat a request until it succeeds.  Raises Stopped."""
@@ -120,6 +132,8 @@ class Link:
             response = await self.attempt(api, version, values, is_reliable=False)
             codes = {int(each) for each in ERROR_CODE.findall(str(response))}
             if response and not codes:
+                if api == "EndTxn" and self._is_spare:
+                    self._ports.cluster.counts["ends on a connection of an earlier term"] += 1
                 return response
             if codes - RETRIABLE:
                 timed_out = {Code.TRANSACTION_ABORTABLE} if api == "EndTxn" else set()
@@ -147,7 +161,9 @@ class Link:
                     if machine is None or random.random() < 0.1:
                         await asyncio.sleep(0.05)
                         machine = random.choice(cluster.used())
-                    self._connection = await self._ports.connect(machine)
+                    spare = self.spares.pop(machine.name, None)
+                    self._is_spare = spare is not None
+                    self._connection = spare or await self._ports.connect(machine)
                 # A group would take the late copy of a JoinGroup for a successor.
                 if not is_reliable and api != "JoinGroup" and random.random() < 0.1:
                     cluster.counts["requests delayed"] += 1
@@ -198,6 +214,8 @@ class Worker:
     async def run(self) -> None:
         try:
             offset = await self._start()
+            if self._is_version_2:
+                await self._coordinator.open_spares()
             while inputs := await self._fetch(offset):
                 if await self._transact(inputs, offset + len(inputs)):
                     offset += len(inputs)
@@ -206,6 +224,8 @@ class Worker:
         finally:
             for link in self._links:
                 link.close()
+            for spare in self._coordinator.spares.values():
+                spare.close()
 
     async def _start(self) -> int:
         """Fence the predecessor, and return the offset at which to continue."""
