@@ -38,6 +38,9 @@ class ConsoleLimits:
     # A page or a search step ends with the record that reaches this size, or after this time.
     page_size_max: int = 1 * MIB
     step_timeout_s: float = 0.25
+    # The JSON of one record, which has room for the largest record in base64.  The same limit holds
+    # for all records above `page_size_max` in the pages and search steps under way.
+    shown_record_size_max: int = 48 * MIB
     # Exports and downloads of single records under way.
     download_count_max: int = 8
     # Open tails, and the partitions of one tail.

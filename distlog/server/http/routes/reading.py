@@ -30,6 +30,7 @@ from distlog.server.http.merge import Merge, MergeCursor, distance, firsts_at, p
 from distlog.server.http.routing import Call, Route
 from distlog.server.http.scan import Budget, Scan, Scanner
 from distlog.server.http.schemas import INT64_MAX, int64
+from distlog.server.http.shown_sizes import large_records_size
 from distlog.server.http.throttling import begin_reading
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
@@ -78,6 +79,9 @@ class ReadRoutes:
         self._decoder = RecordDecoder(gateway)
         self._limits = limits
         self._reads = Quota("the number of pages and searches under way", limits.read_count_max)
+        self._large_records = Quota(
+            "the size of large records in pages under way", limits.shown_record_size_max
+        )
         self.routes = [
             Route("GET", "/v1/topics/{topic}/records", self.read_records),
             Route("GET", "/v1/topics/{topic}/search", self.search_records),
@@ -115,7 +119,7 @@ class ReadRoutes:
         scan = await scanner.scan(name, offsets, wanted, budget, is_backward=is_backward)
         in_order = reversed(scan.records) if is_backward else scan.records
         found = [(name.partition, each) for each in in_order]
-        records = await show(self._decoder, call, found, query)
+        records = await self._show(call, found, query)
         access.check_response()
         return schemas.RecordPage(
             partition=name.partition,
@@ -160,7 +164,7 @@ class ReadRoutes:
             times_ms=() if is_backward else [each.timestamp_ms for each in firsts],
         )
         found = await merge.step(self._budget(query.limit, query.size_max))
-        records = await show(self._decoder, call, found, query)
+        records = await self._show(call, found, query)
         access.check_response()
         if self._log.reads.topic_id(topic) != topic_id:
             raise TopicNotFound(f"{topic} with id {topic_id}")
@@ -206,7 +210,7 @@ class ReadRoutes:
             )
             cursor.advance(scan.rest)
             found = [(name.partition, each) for each in scan.records]
-            step.records += await show(self._decoder, call, found, query)
+            step.records += await self._show(call, found, query)
             if covered := scan.covered:
                 step.covered.append(
                     schemas.Covered(name.partition, str(covered.start), str(covered.stop))
@@ -266,7 +270,7 @@ class ReadRoutes:
             if asyncio.get_running_loop().time() >= budget.ends_at_s:
                 break
         latest = [(cursor.best[0], best)] if best and cursor.best else []
-        shown = next(iter(await show(self._decoder, call, latest, query)), None)
+        shown = next(iter(await self._show(call, latest, query)), None)
         access.check_response()
         remaining_count, next_cursor = _outlook(scanner, topic, partitions, cursor)
         held_count = _held_count(scanner, (TopicPartition(topic, each) for each in partitions))
@@ -278,6 +282,17 @@ class ReadRoutes:
         access = await admit_reader(self._gateway, call, topic)
         call.held.enter_context(self._reads.hold(call.caller.subject))
         return access, await self._scanner.across_shards(call, topic, partition)
+
+    async def _show(
+        self,
+        call: Call,
+        found: Sequence[tuple[int, KafkaRecord]],
+        query: schemas.PageQuery | schemas.SearchQuery | schemas.LatestQuery,
+    ) -> list[schemas.Record]:
+        """As `show`, within the memory for large records.  Raises InvalidRequest, Overloaded."""
+        if size := large_records_size(found, query.size_max, self._limits):
+            call.held.enter_context(self._large_records.hold(call.caller.subject, size))
+        return await show(self._decoder, call, found, query)
 
     def _budget(self, count: int, size_max: int | UnsetType) -> Budget:
         return budget_for(self._limits, count, size_max)

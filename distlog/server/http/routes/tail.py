@@ -35,6 +35,7 @@ from distlog.server.http.routing import Call, EventStream, Route, Write, event
 from distlog.server.http.scan import Scanner
 from distlog.server.http.schemas import INT64_MAX, int64
 from distlog.server.http.shard_reads import ShardReads
+from distlog.server.http.shown_sizes import large_records_size
 
 EVENT_ID = re.compile(r"([0-9]{1,19}):([0-9]{1,19}(?:,[0-9]{1,19})*)")
 EVENT_RECORD_COUNT_MAX = 500
@@ -134,6 +135,8 @@ class TailRoutes:
                 raise TopicNotFound(f"{topic} with id {topic_id}")
 
         async def send(found: Found) -> None:
+            # This refuses a record that is too large to show.
+            large_records_size(found, query.size_max, self._limits)
             records = await show(self._decoder, call, found, query)
             check()
             offsets = ",".join(map(str, positions.values()))
