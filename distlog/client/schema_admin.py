@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -13,9 +13,9 @@ from distlog.client.arguments import check_texts, check_type, list_of
 from distlog.client.transaction_admin import values_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.nodes import RemoteNode, feature_attempt
 from distlog.client.transport.routing import Routing
-from distlog.errors import SchemaNotFound
+from distlog.errors import DistlogError, OutcomeUnknown, SchemaInvalid, SchemaNotFound
 
 # A text, parsed JSON, or a generated Protobuf class.
 GivenSchema = str | Mapping[str, Any] | list[Any] | type
@@ -98,16 +98,36 @@ class SchemaAdmin:
     async def _at_leader(self, method: str, request: object, deadline: Deadline) -> Any:
         return await retries.at_leader(self._routing, _attempt(method, request), deadline)
 
+    async def _judged(self, method: str, request: object, deadline: Deadline) -> Any:
+        """As `_at_leader`, for a call whose schema may keep a node busy for longer than an attempt.
+
+        The first attempt stays short, so that a leader that hangs does not use up the deadline.
+        """
+        attempt = _attempt(method, request)
+        failures: list[DistlogError] = []
+
+        def call(node: RemoteNode, timeout_s: float) -> Awaitable[Any]:
+            was_unanswered = any(isinstance(failure, OutcomeUnknown) for failure in failures)
+            return attempt(node, deadline.remaining_s() if was_unanswered else timeout_s)
+
+        try:
+            return await retries.at_leader(self._routing, call, deadline, failed=failures.append)
+        except OutcomeUnknown:
+            # If an earlier attempt had registered the schema, the last one would have found it.
+            if isinstance(failures[-1], SchemaInvalid):
+                raise failures[-1] from None
+            raise
+
     async def register(
         self, request: log_pb2.RegisterSchemaRequest, deadline: Deadline
     ) -> SchemaVersion:
-        return _version((await self._at_leader("RegisterSchema", request, deadline)).found)
+        return _version((await self._judged("RegisterSchema", request, deadline)).found)
 
     async def find(self, request: log_pb2.FindSchemaRequest, deadline: Deadline) -> SchemaVersion:
-        return _version((await self._at_leader("FindSchema", request, deadline)).found)
+        return _version((await self._judged("FindSchema", request, deadline)).found)
 
     async def check(self, request: log_pb2.CheckSchemaRequest, deadline: Deadline) -> list[str]:
-        return list((await self._at_leader("CheckSchema", request, deadline)).problems)
+        return list((await self._judged("CheckSchema", request, deadline)).problems)
 
     async def get(self, request: log_pb2.GetSchemaRequest, deadline: Deadline) -> SchemaVersion:
         response = await retries.read(self._routing, _attempt("GetSchema", request), deadline)
