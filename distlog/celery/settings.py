@@ -83,7 +83,7 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
         timeout_s=options.timeout_s,
         tls=_tls_files(part("ssl")),
         user=part("userid") or "",
-        password=part("password") or "",
+        password=_password(part("password")),
         token_file=_path(options.token_file) or None,
         insecure_passwords=options.insecure_passwords,
     )
@@ -130,6 +130,14 @@ def steps_in(given: Any) -> tuple[int, ...]:
         return ()
     is_valid = steps[0] == 0 and steps[-1] <= PRIORITY_MAX and len(steps) <= STEP_COUNT_MAX
     return tuple(steps) if is_valid else ()
+
+
+def _password(given: object) -> str:
+    """Return the password of now.  Since kombu 5.7, an app may give a function."""
+    password = (given() if callable(given) else given) or ""
+    if not isinstance(password, str):
+        raise InvalidRequest("broker_password", "must be a text, or a function that returns one")
+    return password
 
 
 def _address(host: str | None, port: int | None) -> str:

@@ -19,13 +19,14 @@ from distlog.celery.channel import Channel
 from distlog.celery.deadlines import begin_send, end_send
 from distlog.celery.ignored import warn_of_settings
 from distlog.celery.launcher import needs_process, note_worker, start_bridge
-from distlog.celery.link import Link
+from distlog.celery.link import Link, end_before_restart
 from distlog.celery.outages import watch_request
 from distlog.celery.protocol import Doubt
 from distlog.celery.settings import DEFAULT_HOST, DEFAULT_PORT, has_default_waits, settings_of
 from distlog.celery.starts import guard_start
 
 worker_init.connect(note_worker)
+worker_init.connect(end_before_restart)
 task_received.connect(watch_request)
 task_received.connect(guard_start)
 before_task_publish.connect(begin_send)

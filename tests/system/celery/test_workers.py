@@ -43,6 +43,14 @@ def test_tasks_send_retries_and_chains(project, flag):
     wait(lambda: not is_bridge(bridge), "the end of the bridge")
 
 
+def test_restart_by_sighup_leaves_no_zombie(project):
+    worker = project.worker()
+    assert project.send("add", 1, 2).get(TIMEOUT_S) == 3
+    (old,) = bridges_below(worker.pid)
+    worker.send_signal(signal.SIGHUP)
+    wait(lambda: not os.path.exists(f"/proc/{old}"), "the old bridge is reaped")
+
+
 def test_child_that_follows_a_time_limit_sends(project):
     project.worker("--concurrency=1")
     with pytest.raises(TimeLimitExceeded):

@@ -6,6 +6,8 @@ from kombu import Connection
 from distlog.celery.bridge.bindings import matches
 from distlog.celery.bridge.queue_topics import topic_part
 from distlog.celery.envelope import Envelope
+from distlog.celery.launcher import BRIDGES, THREADS
+from distlog.celery.link import Link
 from distlog.celery.protocol import TlsFiles
 from distlog.celery.settings import settings_of
 from distlog.celery.tasks import publish_request
@@ -70,3 +72,28 @@ def test_due_times():
 
     assert due_ms("2100-01-01T00:00:00") == due_ms("2100-01-01T02:00:00+02:00") == 4102444800000
     assert {due_ms(each) for each in (None, "soon", "1960-01-01T00:00:00")} == {None}
+
+
+def test_password_may_be_a_function():
+    passwords = iter(["first", "second", 3])
+    connection = Connection("distlog://ann@a", password=lambda: next(passwords))
+    assert [settings_of(connection)[0].password for _ in range(2)] == ["first", "second"]
+    with pytest.raises(InvalidRequest, match="broker_password"):
+        settings_of(connection)
+
+
+def test_bridge_of_an_earlier_password_ends_with_its_last_link():
+    def link_with(password):
+        return Link(settings_of(Connection("distlog://rotated@127.0.0.1:1", password=password))[0])
+
+    def passwords():
+        bridges = [*BRIDGES, *(settings for _, settings in THREADS)]
+        return {settings.password for settings in bridges if settings.user == "rotated"}
+
+    first = link_with("first")
+    second = link_with("second")
+    assert passwords() == {"first", "second"}
+    first.close()
+    second.close()
+    link_with("third").close()
+    assert passwords() == {"third"}
