@@ -9,14 +9,14 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.responses import membership_of, node_status_of
+from distlog.client.responses import membership_of, node_status_of, partition_range_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, problem_of, read_error, write_error
 from distlog.client.transport.channel import NodeTooOld
 from distlog.client.transport.connections import IDENTIFY_TIMEOUT_S, Connections
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
-from distlog.client.values import Membership, NodeStatus
+from distlog.client.values import Membership, NodeStatus, PartitionRange
 from distlog.errors import DistlogError, OutcomeUnknown, Unreachable
 
 # How long the client asks the leader about a node whose answer to `Leave` is lost.
@@ -25,11 +25,34 @@ CONFIRM_TIMEOUT_S = 5.0
 
 async def status_of_node(node: RemoteNode) -> NodeStatus:
     """Return a node's status.  Raises its refusal, or Unreachable."""
+    return node_status_of(await _ask_status(node, log_pb2.StatusRequest()))
+
+
+async def partitions_of_node(node: RemoteNode, topic: str) -> list[PartitionRange]:
+    """Return the partitions of a topic that a node has itself.  Raises as `status_of_node`."""
+    response = await _ask_status(node, log_pb2.StatusRequest(own_partitions_of=topic))
+    return list(map(partition_range_of, response.own_partitions))
+
+
+async def confirm_topic_at_node(node: RemoteNode, topic: str) -> None:
+    """Let a node catch up with the leader of its shard, whatever the topic's other shards do.
+
+    Raises TopicNotFound, and as `status_of_node`.
+    """
+    request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
     try:
-        response = await node.cluster.Status(log_pb2.StatusRequest(), timeout=_timeout_s(node))
+        await node.cluster.DescribeTopic(request, timeout=_timeout_s(node))
     except grpc.aio.AioRpcError as error:
         raise read_error(error, str(node.name)) from None
-    return node_status_of(response)
+
+
+async def _ask_status(node: RemoteNode, request: log_pb2.StatusRequest) -> log_pb2.StatusResponse:
+    try:
+        response: log_pb2.StatusResponse
+        response = await node.cluster.Status(request, timeout=_timeout_s(node))
+    except grpc.aio.AioRpcError as error:
+        raise read_error(error, str(node.name)) from None
+    return response
 
 
 def _timeout_s(node: RemoteNode) -> float:

@@ -172,6 +172,8 @@ class Cluster:
     def records(self, name: str, topic: str | None = None) -> list[Record]:
         """Return the records that one node has itself, one partition after the other.
 
+        Of a topic on several shards, a node has only the partitions of its own shard.
+
         The call waits until a restarted node answers.  If the node reaches a majority, the call
         also waits until the node has all acknowledged records.
 
@@ -193,7 +195,6 @@ class Cluster:
 
         return own_records(
             self._live_address(name),
-            self._shard_of(name),
             self.topic if topic is None else topic,
             catches_up=self._reaches_majority(name),
         )

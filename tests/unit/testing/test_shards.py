@@ -28,6 +28,24 @@ def test_topic_lives_on_the_data_shard(distlog):
 
 
 @pytest.mark.slow
+def test_each_node_has_its_part_of_a_spread_topic(distlog):
+    def values_at(name):
+        return [record.value for record in distlog.records(name, "spread")]
+
+    with SyncClient(distlog.address) as client:
+        client.create_topic("spread", partition_count=4, shards=[0, 1])
+        expected = [[], []]
+        for found in client.describe_topic("spread").partitions:
+            value = b"%d" % found.partition
+            client.produce("spread", value, partition=found.partition)
+            expected[found.shard].append(value)
+    assert [values_at("n1"), values_at("s1n1")] == expected
+    distlog.kill("s1n1")
+    assert values_at("n1") == expected[0]
+    distlog.restart()
+
+
+@pytest.mark.slow
 def test_single_nodes_of_shards_form_at_once():
     with testing.cluster(1, shards=2) as cluster:
         log = cluster.log_tails()

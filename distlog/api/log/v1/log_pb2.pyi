@@ -684,13 +684,15 @@ class QuotaUsage(_message.Message):
     def __init__(self, quota: _Optional[_Union[Quota, _Mapping]] = ..., write_rate: _Optional[int] = ..., read_rate: _Optional[int] = ..., time_percentage: _Optional[float] = ..., throttled_percentage: _Optional[float] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("without_topics",)
+    __slots__ = ("without_topics", "own_partitions_of")
     WITHOUT_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    OWN_PARTITIONS_OF_FIELD_NUMBER: _ClassVar[int]
     without_topics: bool
-    def __init__(self, without_topics: _Optional[bool] = ...) -> None: ...
+    own_partitions_of: str
+    def __init__(self, without_topics: _Optional[bool] = ..., own_partitions_of: _Optional[str] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "role", "term", "leader_id", "leader_address", "commit_index", "applied_index", "last_index", "checkpoint_index", "journal_size", "members", "topics", "version", "storage_full", "stall_max_ms", "stall_count", "durability", "copy", "scrub", "target", "planned", "ready", "state", "problem", "uptime_s", "disk_free", "reserve", "reserve_max", "last_problems", "level", "group_count", "journal_disk_free", "journal_reserve", "vitals")
+    __slots__ = ("node_id", "cluster_id", "role", "term", "leader_id", "leader_address", "commit_index", "applied_index", "last_index", "checkpoint_index", "journal_size", "members", "topics", "version", "storage_full", "stall_max_ms", "stall_count", "durability", "copy", "scrub", "target", "planned", "ready", "state", "problem", "uptime_s", "disk_free", "reserve", "reserve_max", "last_problems", "level", "group_count", "journal_disk_free", "journal_reserve", "vitals", "own_partitions")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -726,6 +728,7 @@ class StatusResponse(_message.Message):
     JOURNAL_DISK_FREE_FIELD_NUMBER: _ClassVar[int]
     JOURNAL_RESERVE_FIELD_NUMBER: _ClassVar[int]
     VITALS_FIELD_NUMBER: _ClassVar[int]
+    OWN_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     role: str
@@ -761,7 +764,8 @@ class StatusResponse(_message.Message):
     journal_disk_free: int
     journal_reserve: int
     vitals: Vitals
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ..., journal_disk_free: _Optional[int] = ..., journal_reserve: _Optional[int] = ..., vitals: _Optional[_Union[Vitals, _Mapping]] = ...) -> None: ...
+    own_partitions: _containers.RepeatedCompositeFieldContainer[PartitionStatus]
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ..., journal_disk_free: _Optional[int] = ..., journal_reserve: _Optional[int] = ..., vitals: _Optional[_Union[Vitals, _Mapping]] = ..., own_partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ...) -> None: ...
 
 class Vitals(_message.Message):
     __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem", "console_lacks_certificates", "archive_loss", "oidc_settings", "oidc_key_count", "oidc_problem", "shared_settings", "mirror_problem", "cluster_copies", "certificate_warns_ms", "authority_warns_ms", "limit_fills")
