@@ -350,7 +350,7 @@ class Overloaded(DistlogError):
 
 @dataclass(eq=False)
 class QuotaExceeded(DistlogError):
-    """A client of the HTTP API has used up a quota.
+    """The client has used up a quota, and its call cannot wait that long.
 
     Nothing was written. Repeat the request after `retry_delay_s`.
 
@@ -363,8 +363,8 @@ class QuotaExceeded(DistlogError):
 
     reason = "QUOTA_EXCEEDED"
     text = (
-        "{subject} with the client id {client_id!r} has used up its {quota}: try again in "
-        "{retry_delay_s:.1f} s"
+        "{subject} with the client id {client_id!r} has used up its quota {quota}: try again "
+        "in {retry_delay_s:.1f} s"
     )
     subject: str
     client_id: str

@@ -16,6 +16,7 @@ from distlog.errors import (
     NoLeader,
     OutcomeUnknown,
     Overloaded,
+    QuotaExceeded,
     ShardUnavailable,
     StorageFull,
     TokenKeyMissing,
@@ -74,6 +75,8 @@ class Waiting:
                 error.problem,
                 self._hint,
             )
+        elif isinstance(error, QuotaExceeded):
+            logger.warning("calls wait for a quota: raise it, or send less problem=%s", error)
         elif isinstance(error, Overloaded | StorageFull | DescriptorsExhausted):
             logger.warning(
                 "calls wait, because a node has answered that it is full or overloaded: run "

@@ -15,7 +15,8 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
@@ -67,6 +68,8 @@ BRIEF = frozenset(
 )
 # A waiting client checks this often whether its quota has changed.
 STEP_S = 0.5
+# A stream loses its turn after this time, so that a blocked stream does not stop the others.
+TURN_MAX_S = 1.0
 # Reported rates are averages over one to two windows of this length.
 WINDOW_S = 5.0
 REPORTED_COUNT_MAX = 100
@@ -141,6 +144,8 @@ class Meter:
         self._buckets: list[Bucket | None] = []
         self.used_at_s = self._now()
         self._round_at_s = -math.inf
+        # For `ReadTurn`: the line of each connection whose streams wait.
+        self.read_lines = WeakValueDictionary[Hashable, asyncio.Lock]()
         # As `Usage.totals`.  The throttled time is counted up to `_throttled_until_s`.
         self._totals = [0.0] * 4
         self._throttled_until_s = -math.inf
@@ -265,6 +270,10 @@ class Meter:
         return size if bucket is None else min(size, math.ceil(bucket.rate))
 
     @property
+    def has_read_quota(self) -> bool:
+        return self._current_buckets()[READ] is not None
+
+    @property
     def write_rate_max(self) -> int:
         """The client's `producer_byte_rate`; 0 if it has none."""
         self._current_buckets()
@@ -341,6 +350,44 @@ class QuotaWait:
         if left_s <= wait_max_s:
             self._comes_at_s = None
         return self._comes_at_s is None
+
+
+class ReadTurn:
+    """The place of one stream among the streams that share a connection and a read quota.
+
+    Only the first of these streams waits for the debt, and the next begins when that one has paid
+    for its read.  Otherwise all would see the same debt, and then read at once.
+    """
+
+    def __init__(self, connection: Hashable) -> None:
+        self._connection = connection
+        self._has_come = asyncio.Event()
+        # Keeps the place while the stream writes its throttle notes, which may block.
+        self._holder: asyncio.Task[None] | None = None
+
+    async def wait(self, meter: Meter, wait_max_s: float) -> bool:
+        """Return True when the stream may read once, or False after `wait_max_s`."""
+        if self._holder is None:
+            if not meter.has_read_quota and not meter.pause_s(READ, math.inf):
+                return True
+            self._holder = asyncio.create_task(self._hold(meter))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_max_s):
+                await self._has_come.wait()
+        return self._has_come.is_set()
+
+    async def _hold(self, meter: Meter) -> None:
+        async with meter.read_lines.setdefault(self._connection, asyncio.Lock()):
+            await QuotaWait().wait(meter)
+            self._has_come.set()
+            await asyncio.sleep(TURN_MAX_S)
+
+    def end(self) -> None:
+        """Pass the turn on, or give the place up."""
+        if self._holder is not None:
+            self._holder.cancel()
+            self._holder = None
+            self._has_come.clear()
 
 
 class Meters:

@@ -34,7 +34,7 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 
 from distlog.api import large_field
-from distlog.api.bundles import LARGE_BUNDLE_SIZE_MAX
+from distlog.api.bundles import BUNDLE_SIZE_MAX, LARGE_BUNDLE_SIZE_MAX
 from distlog.api.client_id import THROTTLE_NOTES
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import CODES, message_of
@@ -43,7 +43,7 @@ from distlog.records.block import VIEW_SIZE_MIN, Block
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirmed_refusal
 from distlog.server.common.gate import Access
-from distlog.server.common.quotas import GRPC_REQUEST_S
+from distlog.server.common.quotas import DEBT_MIN_S, GRPC_REQUEST_S
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.bundles import StreamBundles, joined
 from distlog.server.grpc.calls import OpenStreams
@@ -183,7 +183,9 @@ class RequestStream(Generic[Outcome]):
                     if (meter := stream_meter()) is not None:
                         self.write_rate_max = meter.write_rate_max
                         meter.wrote(size, GRPC_REQUEST_S)
-                        await pause_writer(meter, self._note_throttle)
+                        # A pause within a bundle would hold memory that other writers need.
+                        if not self._budget.is_within_bundle:
+                            await pause_writer(meter, self._note_throttle)
                     else:
                         self.write_rate_max = 0
         except (DistlogError, grpc.aio.BaseError) as error:
@@ -193,6 +195,14 @@ class RequestStream(Generic[Outcome]):
     def _put(self, item: QueueItem[Outcome]) -> None:
         self._queue.append(item)
         self._has_queued.set()
+
+    @property
+    def bundle_size_max(self) -> int:
+        """The size to offer.  A bundle passes without a pause, so a quota keeps it small."""
+        if not self.write_rate_max:
+            return LARGE_BUNDLE_SIZE_MAX
+        size = int(self.write_rate_max * DEBT_MIN_S)
+        return min(LARGE_BUNDLE_SIZE_MAX, max(BUNDLE_SIZE_MAX, size))
 
     @cached_property
     def _is_plain_client(self) -> bool:
@@ -379,7 +389,7 @@ class ProduceBatchCall:
         response = await self._response(outcome)
         if self._stream.bundles.is_agreed:
             response.takes_bundles = True
-            response.bundle_size_max = LARGE_BUNDLE_SIZE_MAX
+            response.bundle_size_max = self._stream.bundle_size_max
         if isinstance(outcome, ProposedWrite):
             partition = partition_of(outcome)
             self._unanswered[partition] -= 1

@@ -21,6 +21,7 @@ from distlog.api.client_id import told_client_id
 from distlog.errors import Overloaded
 from distlog.server.common.backlog_turns import BacklogTurns
 from distlog.server.common.limits import ServerLimits
+from distlog.server.common.quotas import ReadTurn
 from distlog.server.grpc.context import Context
 
 # Proxies that share their connections add at least one of these headers.
@@ -79,6 +80,7 @@ class ReadBudget:
             yield reader
         finally:
             reader.release()
+            reader.quota_turn.end()
             found.reader_count -= 1
             if not found.reader_count:
                 del self._connections[connection]
@@ -197,6 +199,7 @@ class Reader:
     def __init__(self, read_budget: ReadBudget, connection: _ConnectionMemory) -> None:
         self._read_budget = read_budget
         self.backlog_turn = read_budget.backlog_turn
+        self.quota_turn = ReadTurn(connection)
         self._connection = connection
         self._size = 0
 

@@ -481,8 +481,23 @@ async def test_group_reads_at_the_rate_and_keeps_its_member(node: Node, client: 
             generations.add(node.log.groups.describe("g").generation)
     assert sorted(got, key=lambda each: each[0]) == [divmod(each, 3) for each in range(12)]
     assert len(generations) == 1
-    # Each partition may be one batch ahead.
-    assert 80 - BURST_S <= now() - began_s <= 120
+    # The last batch is paid for afterwards.
+    assert 110 - BURST_S <= now() - began_s <= 120
+
+
+@run_by(run)
+async def test_partitions_of_a_reader_take_turns(node: Node, client: Client) -> None:
+    await client.create_topic("t", partition_count=20)
+    for number in range(40):
+        await client.produce("t", bytes(RATE), partition=number % 20)
+    await client.set_quota(subject="*", consumer_byte_rate=RATE)
+    began_s = now()
+    arrivals = [
+        (now() - began_s, record.partition) async for record in client.consume("t", end="latest")
+    ]
+    for number, (time_s, _) in enumerate(arrivals):
+        assert number - BURST_S - 1 <= time_s <= number + 1
+    assert len({partition for _, partition in arrivals[:22]}) == 20
 
 
 @run_by(run)

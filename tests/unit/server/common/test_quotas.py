@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from distlog.errors import QuotaExceeded
 from distlog.server.common import quotas
-from distlog.server.common.quotas import BURST_S, CREDIT_S, IDLE_S, WINDOW_S, Meters
+from distlog.server.common.quotas import (
+    BURST_S,
+    CREDIT_S,
+    IDLE_S,
+    TURN_MAX_S,
+    WINDOW_S,
+    Meters,
+    ReadTurn,
+)
 from distlog.state.quotas import READ, TIME, WRITE, QuotaEntity
+from tests.support.virtual_loop import VirtualLoop
 
 # Kafka's order for the user a with the client id x, and whether (a, y) and (b, x) share the bucket.
 PRECEDENCE = [
@@ -128,3 +139,24 @@ def test_usage_shows_recent_rates_throttled_first() -> None:
     assert fast.rates == pytest.approx((0, 5000, 0.5, 0), abs=0.001)
     node.now_s += 2 * WINDOW_S
     assert not any(rate for each in node.usage() for rate in each.rates)
+
+
+def test_turns_pass_a_blocked_stream_and_spare_other_connections() -> None:
+    async def story() -> None:
+        now = asyncio.get_running_loop().time
+        meters = Meters(now)
+        meters.use({QuotaEntity("*", ""): (0, 1000, 0)})
+        meter = meters.find("alice", "")
+        blocked, closed, last = (ReadTurn("a connection") for _ in range(3))
+        assert await blocked.wait(meter, 0.1)
+        assert not await closed.wait(meter, 0.1)
+        assert not await last.wait(meter, 0.1)
+        other = ReadTurn("another connection")
+        assert await other.wait(meter, 0.1)
+        closed.end()
+        assert await last.wait(meter, TURN_MAX_S)
+        for turn in blocked, last, other:
+            turn.end()
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(story())
