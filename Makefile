@@ -52,6 +52,9 @@ CHECKS := tests/repo
 SUITE := $(IN_WORKERS) --ignore $(CHECKS) $(if $(CI),--durations=30)
 # The parts of distlog that run inside users' programs.
 CLIENT_TESTS := tests/unit/client tests/unit/testing
+# These tests use each library that distlog depends on.
+LIBRARY_TESTS := $(addprefix tests/unit/,api base celery cli/records cli/bench client/frames client/transport mirror node/monitoring records schemas security server/http) \
+    tests/replication/test_protocols.py tests/system/celery/test_workers.py
 
 export PATH := $(CURDIR)/$(BIN):$(PATH)
 # Show node output immediately, even through honcho's pipes.
@@ -59,7 +62,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-linearizable test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-linearizable test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest test-lowest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -149,8 +152,9 @@ crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every 
 small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
 	python -m pytest tests/system/failover/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
 
-test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all their seeds, and those that CI leaves out
-	@exec python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
+test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all their seeds, those that CI leaves out, and `make test-lowest`
+	@python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
+	$(if $(TESTS),,@exec $(MAKE) --no-print-directory test-lowest)
 
 ##@ Test with other programs
 
@@ -250,6 +254,13 @@ test-newest: $(UV) ## run all tests in a separate environment with the newest al
 	@diff $(LOCK) $(VENV)/newest/$(LOCK) | grep == || echo "$(LOCK) has the newest versions"
 	@exec $(MAKE) --no-print-directory test-all VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
 
+# The tools of the extra `dev` would keep gRPC and cryptography above their lowest versions.  The override has the ranges that users get.
+test-lowest: $(UV) ## run the tests of each library in a separate environment with the lowest allowed dependencies; TESTS=tests/page selects
+	@mkdir -p $(VENV)/lowest
+	@grep -oE '(grpcio-tools|cryptography)>=[^"]*' pyproject.toml >$(VENV)/lowest/override.txt
+	@$(RESOLVE) $(VENV)/lowest/$(LOCK) --upgrade --resolution lowest-direct --override $(VENV)/lowest/override.txt
+	@exec $(MAKE) --no-print-directory test-all VENV=$(VENV)/lowest LOCK=$(VENV)/lowest/$(LOCK) TESTS="$(or $(TESTS),$(IN_WORKERS) $(LIBRARY_TESTS))"
+
 upgrade: $(UV) ## lock the newest allowed versions; try them first with `make test-newest`
 	@$(RESOLVE) $(LOCK) --upgrade
 
@@ -314,9 +325,10 @@ $(VENV)/installed: pyproject.toml $(LOCK) $(VENV)/setuptools
 	@$(INSTALL) --constraint $(VENV)/versions.txt --editable '.[up]'
 	@$(LIST_PACKAGES) >$@
 
+# The lock file is complete.  Without --no-deps, an old pip takes a locked package with an extra for an unlocked one.
 $(VENV)/installed-dev: pyproject.toml $(LOCK) $(VENV)/setuptools
 	@echo "installing distlog and what its tests need into $(VENV)"
-	@$(INSTALL) --require-hashes --requirement $(LOCK)
+	@$(INSTALL) --require-hashes --no-deps --requirement $(LOCK)
 	@$(INSTALL) --no-deps --editable .
 	@$(LIST_PACKAGES) | tee $(VENV)/installed >$@
 
