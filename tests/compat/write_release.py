@@ -21,7 +21,7 @@ from distlog.base.queue_pause import PAUSED
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.partitions import log_name
 from distlog.security.passwords import Mechanism, credential_of, salted
-from distlog.security.policy import Permission
+from distlog.security.policy import Denial, Permission
 from distlog.security.users import StoredUser
 from distlog.state.commands import (
     AddPartitions,
@@ -99,6 +99,7 @@ LEVELS = {
     "0.7.0": 8,
     "0.8.0": 9,
     "0.9.0": 10,
+    "0.11.0": 11,
 }
 RELEASES = DATA / "releases"
 BEGIN_MS = 1_700_000_000_000
@@ -388,6 +389,20 @@ def write_promotion(writer: Writer, name: str) -> None:
     assert writer.node.machine.topic_by_name(name).settings.configs.promoted_ms
 
 
+def write_level_11(writer: Writer, user: str, partition: int) -> None:
+    """Deny a topic to a user, and add a partition, in which the groups get offset 0."""
+    noted = writer.level_3
+    denial = Denial(user, "orders", "consume")
+    writer.commit(ChangePolicy((denial,), ()))
+    noted["rules"] = sorted([*noted["rules"], " ".join(denial.row)])
+    shipments = writer.topics["shipments"]["topic_id"]
+    writer.commit(AddPartitions(shipments, partition + 1))
+    added = {"topic_id": writer.node.journal.last_index, "start_offset": 0, "records": []}
+    writer.topics[log_name("shipments", partition)] = added
+    for offsets in noted["groups"].values():
+        offsets.append(list(CommittedOffset(shipments, partition, 0)))
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version = name.partition("-")[0]
@@ -446,6 +461,9 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 10:
         writer.commit(RaiseLevel(10))
         writer.commit(ConfigureQueue("packers", ((PAUSED, "true"),)))
+    if level >= 11:
+        writer.commit(RaiseLevel(11))
+        write_level_11(writer, "alice", 4)
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -477,6 +495,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_promotion(writer, "promoted-later")
     if level >= 10:
         writer.commit(ConfigureQueue("packers", ((PAUSED, ""),)))
+    if level >= 11:
+        write_level_11(writer, "bob", 5)
     node.close()
     for topic in writer.topics.values():
         start_offset = topic["start_offset"]
