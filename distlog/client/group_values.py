@@ -36,7 +36,8 @@ class GroupOptions(TypedDict, total=False):
         commit_interval_s: The interval of these commits; by default 1 s.  After a crash, the
             records of one interval are read again.
         session_timeout_s: If the cluster does not hear from the program for this long, its
-            partitions go to other members; by default 10 s.
+            partitions go to other members; by default 10 s.  A member that hears from no leader for
+            this long gives them up, until a leader answers.
         release_timeout_s: How long a record in progress may delay the move of its partition to
             another member; by default 300 s.
         handler_timeout_s: If the program does not ask for the next record for this long, its
