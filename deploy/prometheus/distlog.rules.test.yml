@@ -520,6 +520,22 @@ tests:
             exp_annotations:
               summary: "a transaction has held readers back for 11m 0s"
               runbook: docs/operate/alerts.md#distlogtransactionold
+  - name: NewDeadLetters
+    interval: 1m
+    input_series:
+      - {series: 'distlog_queue_events_total{job="distlog", instance="n1", event="dead_letter"}', values: '2x7 3x20'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: DistlogNewDeadLetters
+      - eval_time: 10m
+        alertname: DistlogNewDeadLetters
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+            exp_annotations:
+              summary: "jobs have failed for good, and are now dead letters"
+              runbook: docs/operate/alerts.md#distlognewdeadletters
   - name: DeadLetterFails
     interval: 1m
     input_series:

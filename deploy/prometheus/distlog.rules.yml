@@ -275,6 +275,15 @@ groups:
         annotations:
           summary: "a transaction has held readers back for {{ $value | humanizeDuration }}"
           runbook: docs/operate/alerts.md#distlogtransactionold
+      - alert: DistlogNewDeadLetters
+        expr: >-
+          sum by (job, namespace, release, shard) (increase(distlog_queue_events_total{event="dead_letter"}[10m])) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "jobs have failed for good, and are now dead letters"
+          runbook: docs/operate/alerts.md#distlognewdeadletters
       - alert: DistlogDeadLetterFails
         expr: >-
           distlog_queues_failing_dead_letters > 0

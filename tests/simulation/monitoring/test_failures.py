@@ -174,6 +174,24 @@ async def test_queue_without_workers(watched):
     expect(watched, {"QueueBacklogOld q": 18, "JobsLost": 23})
 
 
+@pytest.mark.parametrize("shard", [0, 1])
+def test_job_that_fails_for_good(shard):
+    async def story(watched):
+        await watched.client.create_topic("t", shards=shard)
+        await write(watched)
+        async with watched.client.queue("t", group="q", attempts=2) as jobs:
+            await (await anext(jobs)).retry()
+            job = await anext(jobs)
+            await watched.minutes(2)
+            expect(watched, {})
+            watched.fails_now()
+            await job.retry()
+        await watched.minutes(12)
+        expect(watched, {"NewDeadLetters": 1}, ended={"NewDeadLetters"})
+
+    watching(story, shard + 1)
+
+
 # --- Disks, nodes and clocks ----------------------------------------------------------------------
 
 

@@ -237,3 +237,36 @@ def test_leader_of_the_last_release_runs_a_new_queue():
         assert DISCARDS not in configs
 
     simulated(story, released=("n3",))
+
+
+async def raises(job):
+    raise KeyError("vat")
+
+
+async def retries(job):
+    job.retry(reason="busy")
+
+
+async def rejects(job):
+    job.reject("junk")
+
+
+async def hangs(job):
+    await asyncio.sleep(60)
+
+
+@pytest.mark.parametrize(
+    ("handler", "attempt", "reason"),
+    [(raises, 3, "vat"), (retries, 3, "busy"), (rejects, 1, "junk"), (hangs, 3, "time limit")],
+)
+@run_by(simulated, ("a",))
+async def test_worker_logs_one_error_for_a_dead_letter(
+    cluster, *, caplog, handler, attempt, reason
+):
+    await with_job(cluster)
+    options = {"attempts": 3, "time_limit_s": 2, "until_empty": True}
+    async with client_of(cluster) as client, client.queue("jobs", group="q", **options) as worker:
+        await worker.run(handler)
+    (error,) = [each.getMessage() for each in caplog.records if each.levelname == "ERROR"]
+    assert f"attempt={attempt}" in error
+    assert reason in error

@@ -1,6 +1,9 @@
 """A job's error names its causes, after its own type and message."""
 
 import asyncio
+import sysconfig
+
+import pytest
 
 from distlog.client.consuming.reasons import REASON_LENGTH_MAX, headline, reason_text
 
@@ -38,4 +41,27 @@ def test_long_circular_chain_keeps_its_root():
     root.__cause__ = error
     text = reason_text(error)
     assert text.endswith("caused by OSError: smtp is down \\udc80")
+    assert len(text) <= REASON_LENGTH_MAX
+
+
+def calling(file, name, inner):
+    """Return a function in this file, which calls `inner`."""
+    names = {"inner": inner}
+    exec(compile(f"def {name}(): inner()", file, "exec"), names)
+    return names[name]
+
+
+@pytest.mark.parametrize("depth", [0, 1, 100, 199])
+def test_long_traceback_keeps_the_programs_frames_and_both_ends(depth):
+    library = f"{sysconfig.get_path('purelib')}/orm.py"
+    call = calling(library, "deepest", {}.popitem)
+    for number in reversed(range(200)):
+        call = calling("/app/shop.py" if number == depth else library, f"step_{number}", call)
+    with pytest.raises(KeyError) as caught:
+        call()
+    text = reason_text(caught.value)
+    assert f'"/app/shop.py", line 1, in step_{depth}\n' in text
+    assert "in step_2\n" in text
+    assert "\n  ...\n" in text
+    assert text.endswith("in deepest")
     assert len(text) <= REASON_LENGTH_MAX
