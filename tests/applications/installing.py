@@ -28,6 +28,7 @@ DJANGO_CELERY_BEAT = [
     "python-crontab==3.4.0",
     "cron-descriptor==2.3.30",
 ]
+PSYCOPG = ["psycopg==3.3.11", "psycopg-binary==3.3.11"]
 MAVEN_ARTIFACTS = {
     "streams": ["org.apache.kafka:kafka-streams:4.4.0"],
     "connect": [

@@ -1,4 +1,4 @@
-"""A temporary PostgreSQL on loopback, for Debezium."""
+"""A temporary PostgreSQL on loopback, for Debezium and Django."""
 
 from __future__ import annotations
 
@@ -9,15 +9,22 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.support.process_cluster import free_ports
 
 TIMEOUT_S = 120
 
 
+class Postgres(NamedTuple):
+    port: int
+    sql: Callable[[str], None]
+    crash_and_restart: Callable[[], None]
+
+
 @contextmanager
-def running_postgres(host: str) -> Iterator[tuple[int, Callable[[str], None]]]:
-    """Yield the port, and a function that runs SQL.  The user and the database are `postgres`."""
+def running_postgres(host: str) -> Iterator[Postgres]:
+    """Run a server.  The user and the database are `postgres`."""
     programs = Path(subprocess.check_output(["pg_config", "--bindir"], text=True).strip())
     (port,) = free_ports(host, 1)
     # PostgreSQL refuses to run as root, and its user cannot enter pytest's directories.
@@ -40,10 +47,13 @@ def running_postgres(host: str) -> Iterator[tuple[int, Callable[[str], None]]]:
         def sql(text: str) -> None:
             run("psql", "-q", "-h", host, "-p", str(port), "-U", "postgres", "-c", text)
 
+        def crash_and_restart() -> None:
+            run("pg_ctl", "restart", "--silent", "-D", data, "-l", "server.log", "-m", "immediate")
+
         run("initdb", "--no-sync", "--no-instructions", "-A", "trust", "-U", "postgres", data)
         options = f"-h {host} -p {port} -k {data} -c wal_level=logical"
         run("pg_ctl", "start", "--silent", "-D", data, "-l", "server.log", "-o", options)
         try:
-            yield port, sql
+            yield Postgres(port, sql, crash_and_restart)
         finally:
             run("pg_ctl", "stop", "--silent", "-D", data, "-m", "immediate")

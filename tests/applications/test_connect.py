@@ -156,7 +156,7 @@ def test_debezium_resumes_from_compacted_offsets(deployment):
         ids = [json.loads(each.key)["id"] for each in records]
         return [f"{operation}{number}" for operation, number in zip(operations, ids, strict=True)]
 
-    with running_postgres(HOST) as (port, sql):
+    with running_postgres(HOST) as (port, sql, _):
         sql("create table pets (id int primary key, name text); insert into pets values (1, 'cat')")
         worker.start()
         settings = {

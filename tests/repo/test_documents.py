@@ -86,6 +86,7 @@ def test_mentioned_make_targets_exist(page: Path) -> None:
         ("jwt", "operate/tokens.md"),
         ("backpressure", "use/client.md"),
         ("fastapi", "use/fastapi.md"),
+        ("django", "use/django.md"),
         ("outbox", "use/outbox.md"),
         ("jupyter", "use/jupyter.md"),
         ("graceful-shutdown", "use/graceful-shutdown.md"),

@@ -22,10 +22,10 @@ from grpc_tools import protoc
 
 from distlog import SyncClient
 from distlog.testing import Cluster, cluster, node
+from tests.support.django_shop import Shop, relayed_orders
 from tests.support.paths import ROOT
 from tests.support.sessions import EXAMPLES, GUIDES, environment
 
-MANAGE = "django_outbox/manage.py"
 PEOPLE = 'name,note\r\nAnn,"one\ntwo"\r\nZoë,\r\n'
 # More than the 100 calls that one connection carries.
 READER_COUNT = 120
@@ -143,7 +143,7 @@ def test_killed_worker_bills_each_purchase_once(shards: Cluster) -> None:
 class Chat:
     """The running service."""
 
-    def __init__(self, log: Cluster, stack: ExitStack) -> None:
+    def __init__(self, log: Cluster, stack: ExitStack, directory: Path = EXAMPLES) -> None:
         self._stack = stack
         # The server inherits a listening socket, so the test need not wait for it.
         with socket.create_server(("127.0.0.1", 0), backlog=READER_COUNT) as listening:
@@ -151,7 +151,7 @@ class Chat:
             number = listening.fileno()
             command = "-m", "uvicorn", "fastapi_chat:app", "--fd", str(number), "--no-access-log"
             self.process = stack.enter_context(
-                running(log, *command, pass_fds=[number], stderr=subprocess.PIPE)
+                running(log, *command, cwd=directory, pass_fds=[number], stderr=subprocess.PIPE)
             )
 
     def say(self, text: bytes) -> int:
@@ -189,6 +189,17 @@ def test_service_stops_with_readers_connected(log: Cluster, number: signal.Signa
     assert [line for line in lines if not line.startswith("INFO:")] == []
 
 
+def test_quiet_stream_has_a_heartbeat_and_no_buffer(log: Cluster, tmp_path: Path) -> None:
+    program = (EXAMPLES / "fastapi_chat.py").read_text()
+    program = program.replace("HEARTBEAT_S = 15", "HEARTBEAT_S = 1")
+    (tmp_path / "fastapi_chat.py").write_text(program)
+    with ExitStack() as stack:
+        chat = Chat(log, stack, tmp_path)
+        reader = chat.events(chat.say(b"last"))
+        assert reader.headers["X-Accel-Buffering"] == "no"
+        expect(reader, b":\n\n")
+
+
 def test_browser_misses_nothing_when_the_leader_dies(nodes: Cluster) -> None:
     second = b"id: 1\ndata: again\n\n"
     with ExitStack() as stack:
@@ -206,42 +217,37 @@ def test_browser_misses_nothing_when_the_leader_dies(nodes: Cluster) -> None:
 # --- Django ---
 
 
-def test_outbox_loses_nothing_when_relay_and_leader_die(nodes: Cluster, tmp_path: Path) -> None:
-    def manage(*arguments: str) -> Any:
-        return running(nodes, str(EXAMPLES / MANAGE), *arguments, cwd=tmp_path)
-
-    count = 1200
-    program = f"""
-from django.core.management import call_command
-from django.db import transaction
-from shop.models import place_order
-
-call_command("migrate")
-with transaction.atomic():
-    for number in range({count}):
-        place_order("ann", "tea")
-with transaction.atomic():
-    place_order("bob", "rolled back")
-    transaction.set_rollback(True)
-"""
-    output_of(nodes, str(EXAMPLES / MANAGE), "shell", "--command", program, cwd=tmp_path)
-    with SyncClient(nodes.address) as client:
+def test_outbox_is_exactly_once_when_relays_overlap_and_die(nodes: Cluster, tmp_path: Path) -> None:
+    orders = list(range(1, 1201))
+    with Shop(nodes.address, tmp_path) as shop, SyncClient(nodes.address) as client:
+        shop.place_orders(len(orders))
         client.create_topic("orders")
         with closing(sqlite3.connect(tmp_path / "shop.sqlite3")) as database:
-            # This lock holds the relay between its write and its deletion, where it is killed.
+            # This lock holds the relays between a write and its deletion, where they are killed.
             database.execute("begin immediate")
-            with manage("relay_outbox"), client.consume("orders") as records:
-                records.take(500)
-        with manage("relay_outbox") as relay:
-            assert relay.stdout.readline() == "relayed 500\n"
-            nodes.kill(nodes.leader)
-            assert [relay.stdout.readline() for _ in "12"] == ["relayed 500\n", "relayed 200\n"]
-            relay.terminate()
-            assert relay.wait() == 0
-        records = list(client.consume("orders", end="latest"))
-    ids = [int(dict(record.headers)["outbox-id"]) for record in records]
-    assert ids == [*range(1, 501), *range(1, count + 1)]
-    assert [json.loads(record.value)["order"] for record in records] == ids
+            relays = [shop.start("relay_outbox") for _ in range(2)]
+            with client.consume("orders") as records:
+                records.take(250)
+            for relay in relays:
+                relay.kill()
+                relay.wait()
+        relays = [shop.start("relay_outbox", "--until-empty") for _ in range(2)]
+        with client.consume("orders", start=250) as records:
+            records.take(1)
+        nodes.kill(nodes.leader)
+        assert [relay.wait() for relay in relays] == [0, 0]
+        assert relayed_orders(client) == orders
+
+
+def test_outbox_consumer_bills_a_repeated_event_once(log: Cluster, tmp_path: Path) -> None:
+    with Shop(log.address, tmp_path) as shop, SyncClient(log.address) as client:
+        client.create_topic("orders")
+        for order in (1, 2, 1, 2, 3):
+            client.produce("orders", b'{"order": %d}' % order, headers={"event": b"%032d" % order})
+        consumer = shop.start("bill_orders")
+        assert shop.bills(last_order=3) == [1, 2, 3]
+        consumer.terminate()
+        assert consumer.wait() == 0
 
 
 # --- gRPC ---
