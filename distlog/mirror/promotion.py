@@ -35,6 +35,7 @@ from distlog.state.configs import (
     MirrorBehind,
 )
 from distlog.state.kinds.mirroring import is_distlog
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 
 # The source must stand still for this long.
 QUIET_S = 5.0
@@ -267,6 +268,12 @@ class Promotion:
         for name in sorted(queues):
             if queues[name].has_workers:
                 self._report.warn(f"queue {name!r} still has workers at the source: stop them")
+            dead = self._topics.here.get(queues[name].configs.get(DEAD_LETTER_TOPIC, ""))
+            if dead and MIRROR_SOURCE in dead.configs and dead.name not in self._topics.copies:
+                self._report.warn(
+                    f"queue {name!r} cannot work while its dead-letter topic {dead.name} is a "
+                    "mirror: promote that topic too"
+                )
         if uncopied := uncopied_groups_text(groups, queues):
             self._report.say(uncopied)
             self._report.warn(QUEUES_BEGIN_ANEW)
@@ -287,8 +294,11 @@ async def fail_over(
         return options.topics is None or options.topics.fullmatch(name) is not None
 
     listed, unavailable = await list_available(client)
-    mirrors = [each for each in listed if MIRROR_SOURCE in each.configs and is_selected(each.name)]
-    unknown = list(filter(is_selected, unavailable))
+    selected = set(filter(is_selected, [*(each.name for each in listed), *unavailable]))
+    if options.topics is not None:
+        selected = await _with_dead_letter_topics(client, selected, report)
+    mirrors = [each for each in listed if MIRROR_SOURCE in each.configs and each.name in selected]
+    unknown = [name for name in unavailable if name in selected]
     if not mirrors and not unknown:
         report.warn("found no mirror topic: unless all are promoted, check --server and --topics")
     for topic in mirrors:
@@ -297,7 +307,7 @@ async def fail_over(
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
-    if queues := await _queues_in(client, mirrors):
+    if queues := await _queues_in(client, [topic.name for topic in mirrors]):
         names = [queue.name for queue in queues]
         report.say(f"queues that keep their place: {names_text(names)}")
     # Only the lost source knows whether it had other queues, so every failover says this.
@@ -312,9 +322,32 @@ async def fail_over(
     return failures
 
 
-async def _queues_in(client: Client, topics: Collection[TopicRange]) -> list[QueueSummary]:
+async def _with_dead_letter_topics(
+    client: Client, topics: Collection[str], report: MirrorReport
+) -> set[str]:
+    """Add the dead-letter topics of these topics' queues.  No queue can write to a mirror."""
+    found = set(topics)
+    added = set(topics)
+    # Another queue may read a dead-letter topic.
+    while added:
+        queues = await _queues_in(client, added)
+        added = set()
+        for queue in queues:
+            try:
+                name = (await client.describe_queue(queue.name)).configs.get(DEAD_LETTER_TOPIC)
+            except DistlogError as error:
+                report.warn(f"queue {queue.name!r} also needs its dead-letter topic: {error}")
+                continue
+            if name and name not in found:
+                report.say(f"queue {queue.name!r} also needs its dead-letter topic {name}")
+                found.add(name)
+                added.add(name)
+    return found
+
+
+async def _queues_in(client: Client, topics: Collection[str]) -> list[QueueSummary]:
     """Return the queues that read these topics; none if the cluster does not tell."""
-    names = {topic.name for topic in topics}
+    names = set(topics)
     try:
         queues = await target.list_queues(client)
     except DistlogError:
@@ -376,7 +409,7 @@ async def _promote_topics(
 
     await for_each(topics, promote_and_report)
     # The standby has placed the topics by itself, so a queue's may be on different shards.
-    for queue in await _queues_in(client, topics):
+    for queue in await _queues_in(client, [topic.name for topic in topics]):
         if queue.dead_letter_risk:
             remedy = f"run `{queue.dead_letter_remedy}`"
             report.warn(f"in queue {queue.name!r}, {queue.dead_letter_risk}: {remedy}")

@@ -64,14 +64,15 @@ class QueueCopier:
         self._copies: dict[str, QueueCopy] = {}
         # The queues that the last round has copied, as the source has them.
         self.copied: dict[str, SourceQueue] = {}
-        # The queues that any round has copied, and that the source may still have.
-        self._ever_copied: set[str] = set()
+        # The queues that any round has copied, or that have had a worker here, and that the source
+        # may still have.  The target remembers the worker, so a new run finds such a queue again.
+        self._expected: set[str] = set()
 
     @property
     def stopped(self) -> list[str]:
-        """The queues that this run has copied, but that the target now refuses."""
+        """The queues that should follow the source, but that the target refuses."""
         refused = (name for name, copy in self._copies.items() if copy.is_refused)
-        return sorted(self._ever_copied.intersection(refused))
+        return sorted(self._expected.intersection(refused))
 
     async def copy(self) -> list[str]:
         """Copy all queues once, after a survey of the topics.  Return the failures.
@@ -96,9 +97,9 @@ class QueueCopier:
         copied = {name: found.queues[name] for name in copies if not copies[name].is_refused}
         if names := sorted(copied.keys() - self.copied.keys()):
             self._report.say(f"queues that follow the source: {names_text(names)}")
-        self._ever_copied.update(copied)
+        self._expected.update(copied)
         if not found.failures:
-            self._ever_copied.intersection_update(found.queues)
+            self._expected.intersection_update(found.queues)
         self._copies = copies
         self.copied = copied
         return found.failures
@@ -173,6 +174,8 @@ class QueueCopier:
             return await target.mirror_queue(self._client, request)
         except REFUSALS as error:
             self._report.warn(_not_copied_text(request.group, error))
+            if request.topics and isinstance(error, InvalidRequest) and error.field == "group":
+                self._expected.add(request.group)
             return None
 
 

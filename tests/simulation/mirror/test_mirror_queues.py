@@ -1,6 +1,7 @@
 """A mirror copies the settings and the first unfinished jobs of queues."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -9,7 +10,7 @@ from distlog.errors import GroupNotFound, InvalidRequest, NotAuthorized, Unreach
 from distlog.mirror import target
 from distlog.mirror.groups import RECHECK_INTERVAL_S
 from distlog.mirror.preview import preview
-from distlog.state.configs import MIRROR_BEHIND, TAKES_DEAD_LETTERS, TRIMS_FINISHED
+from distlog.state.configs import MIRROR_BEHIND, MIRROR_SOURCE, TAKES_DEAD_LETTERS, TRIMS_FINISHED
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC, ORDERED, START
 from tests.simulation.mirror.fake_source import DISTLOG_ID, FakeLog, Sites, simulated
 from tests.support.running import run_by
@@ -123,11 +124,41 @@ async def test_nodes_hear_that_a_worker_has_ended_a_copy(sites):
     await offsets_taken(sites)
     sites.source.put_queue("q", {"t": [3]})
     assert (await note()).endswith("the progress of the queues 'q'")
+    running.cancel()
+    running = asyncio.create_task(sites.mirror().run())
+    assert (await note()).endswith("the progress of the queues 'q'"), "also after a restart"
     await sites.client.delete_queue("q")
     await asyncio.sleep(RECHECK_INTERVAL_S)
     assert await note() == ""
     assert await starts_of(sites) == [3]
     running.cancel()
+
+
+async def copy_chain_of_queues(sites):
+    """Copy the queue q, and another that reads its dead letters."""
+    fill(sites)
+    fill(sites, "other")
+    for name in "t.dead", "t.dead.dead":
+        sites.source.create(name, configs={TAKES_DEAD_LETTERS: "true"})
+    sites.source.put_queue("q", {"t": [3]}, {DEAD_LETTER_TOPIC: "t.dead"})
+    sites.source.put_queue("repair", {"t.dead": [0]}, {DEAD_LETTER_TOPIC: "t.dead.dead"})
+    await sites.run(ROUNDS_S)
+
+
+@run_by(simulated)
+async def test_failover_of_a_topic_includes_its_dead_letters(sites):
+    await copy_chain_of_queues(sites)
+    await sites.fail_over(topics=re.compile("t"))
+    topics = await sites.client.list_topics()
+    assert [each.name for each in topics if MIRROR_SOURCE in each.configs] == ["other"]
+    assert await offsets_taken(sites) == [3, 4]
+
+
+@run_by(simulated)
+async def test_promotion_names_a_dead_letter_topic_that_it_leaves(sites):
+    await copy_chain_of_queues(sites)
+    await sites.promote(topics=re.compile("t"))
+    assert sites.count("cannot work while its dead-letter topic t.dead is a mirror") == 1
 
 
 def test_dead_letter_topic_of_celery_grows_after_a_failover():
