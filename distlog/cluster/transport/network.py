@@ -34,6 +34,7 @@ from distlog.cluster.transport.connection import (
 from distlog.cluster.transport.dialling import Backoff, Dialler
 from distlog.cluster.transport.handshake import (
     LINK_VERSION,
+    REMOVED,
     STILL_CONNECTED,
     Alive,
     Greeting,
@@ -501,9 +502,9 @@ class PeerNetwork:
             is_peer = self._network.identity_problem(stream.transport, node_id) is None
             self.counters["refused_by_peer"] += 1
             self._settle_as_refused(stream)
-            self._log_throttled(
-                logging.ERROR, "this node was refused by a peer", stream, event.problem
-            )
+            # A removal is planned work, and every error raises an alert.
+            level = logging.WARNING if event.problem == REMOVED else logging.ERROR
+            self._log_throttled(level, "this node was refused by a peer", stream, event.problem)
             self._drop(stream)
             self._withdraw_if_copy(stream, event)
             if stream.own is not None and is_peer:

@@ -21,17 +21,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 
-from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.handshake import REMOVED, Hello
 from distlog.errors import PeerRefused
 from distlog.state.configuration import Configuration
 
 WIPED = (
     "its data directory is not the one that the cluster knows under this node id (it was replaced "
     "or wiped), so it cannot vote: restore the old directory, or replace the member"
-)
-REMOVED = (
-    "it was removed from the cluster, and its data directory cannot be reused: stop it, and to "
-    "add it again, start it with an empty data directory and --join"
 )
 TAKEN = (
     "a member with another data directory has this node id: remove that one first (distlog "

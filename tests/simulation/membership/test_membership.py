@@ -74,8 +74,9 @@ def test_removed_node_is_told_and_harmless(caplog: pytest.LogCaptureFixture) -> 
         assert not log_of(machine).status().leader_id
 
     simulated(story)
-    told = [each.getMessage() for each in caplog.records if each.levelname == "ERROR"]
+    told = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
     assert any("was removed from the cluster" in each and "--join" in each for each in told)
+    assert not [each.getMessage() for each in caplog.records if each.levelname == "ERROR"]
 
 
 @run_by(simulated, spares=SPARES)
