@@ -19,7 +19,10 @@ from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED
 
 # A compacted topic may be behind for this long, however briefly the source keeps its tombstones.
 BEHIND_MIN_MS = 3_600_000
-COPY_AGAIN = "delete the topic here to copy it again, or keep it with --failover --topics NAME"
+COPY_AGAIN = (
+    "delete the topic here to copy it again, or keep it with --failover --topics NAME if the "
+    "source has lost records that you need"
+)
 LEAVE_OUT = "trim the source beyond that record, or leave the topic out with --topics; then restart"
 NO_TOPICS = "the source shows no selected topic: check --topics, and the rights of its login"
 # After a failover this topic has the only copy of the new records, so never advise its deletion.
@@ -29,7 +32,7 @@ NO_MIRROR = (
 )
 NOT_SHOWN = (
     "the source no longer shows it: check the login's rights, delete the topic here, or keep it "
-    "with --failover --topics NAME"
+    "with --failover --topics NAME if it was deleted by mistake: this may be the only copy"
 )
 
 

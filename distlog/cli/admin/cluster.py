@@ -182,7 +182,8 @@ def run(namespace: argparse.Namespace) -> int:
         asyncio.run(remove_member(namespace))
         print(
             f"{namespace.node_id} is no longer a member. Next: if it runs on its old data "
-            "directory, stop it, and remove that directory. A node of this name with an empty "
+            "directory, stop it, and remove that directory, unless the cluster may lack its "
+            "records, as after a recovery or a restore. A node of this name with an empty "
             "directory, or one that `rejoin` has prepared, can join now"
         )
         return 0
@@ -445,8 +446,9 @@ def why_no_status(refusal: DistlogError | None, other_id: str, cluster_id: str) 
     if not other_id:
         return "unreachable", "it does not answer"
     problem = (
-        f"it is in cluster {other_id}, the others in {cluster_id}: stop it, empty its "
-        "data directory, start it with --join"
+        f"it is in cluster {other_id}, the others in {cluster_id}: if it was restored or "
+        "recovered, stop the others; if it has lost its disk, start it with a new data directory "
+        "and --join"
     )
     return "other cluster", problem
 

@@ -99,7 +99,8 @@ def _stale_text(shard: ShardSummary) -> str:
     return (
         f"shard {shard.number} hides {size_text(shard.stale_size)} in stale copies of "
         f"{', '.join(shard.stale_partitions)}: delete them with "
-        f"`distlog shard discard {shard.number}`"
+        f"`distlog shard discard {shard.number}`, unless their owner lacks records, as after a "
+        "restore"
     )
 
 

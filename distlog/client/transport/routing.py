@@ -921,8 +921,8 @@ class Routing:
             raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
         if is_new:
             logger.warning(
-                "ignoring a node of another cluster: if it lost its disk, stop it, empty its "
-                "directory and start it with --join address=%s cluster=%s others=%s",
+                "ignoring a node of another cluster: after a restore or a recovery, restart this "
+                "program; otherwise run `distlog doctor` address=%s cluster=%s others=%s",
                 str(name),
                 cluster_id,
                 self.cluster_id,

@@ -240,5 +240,5 @@ def two_nodes(node_id: str, one: NodeDescription, other: NodeDescription) -> str
         f"two nodes have the id {node_id}: one at {one.peer_address} with data directory "
         f"{one.directory_id}, one at {other.peer_address} with data directory "
         f"{other.directory_id}. Stop the one that was started last, and give it another --node-id "
-        "and an empty data directory"
+        "and an empty data directory. Keep its old directory, which may be the real member's"
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -247,3 +248,13 @@ def test_drain_needs_its_own_move(partition_count: int, move: dict | None, subje
     ]
     response = log_pb2.DescribeMoveResponse(move=move)
     assert [each.subject for each in examine_moves(shards, response)] == subjects
+
+
+def test_doctor_offers_no_removal_of_one_of_two_voters():
+    def remedy(count):
+        members = [SimpleNamespace(learner=False)] * count
+        (finding,) = findings._voters(SimpleNamespace(members=members))
+        return finding.remedy
+
+    assert "cluster remove" not in remedy(2)
+    assert "cluster remove" in remedy(4)
