@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.server.common import findings
 from distlog.server.common.findings import (
     NodeAnswer,
     Survey,
