@@ -812,6 +812,7 @@ class QueueSample(NamedTuple):
     locked: int
     blocked: int
     is_paused: bool
+    has_retention: bool
     worker_count: int
     name: str
 
@@ -862,6 +863,7 @@ class QueueTotals:
                 samples.put("queue_jobs", getattr(each, state), each.name, state)
             samples.put("queue_blocked_jobs", each.blocked, each.name)
             samples.put("queue_paused", int(each.is_paused), each.name)
+            samples.put("queue_has_retention", int(each.has_retention), each.name)
             samples.put("queue_oldest_age_seconds", each.age_ms / 1000, each.name)
             if is_first:
                 samples.put("queue_workers", each.worker_count, each.name)
@@ -889,6 +891,7 @@ class QueueTotals:
                 sum(each.locked_count for each in parts),
                 sum(each.blocked_count for each in parts),
                 view.settings.is_paused,
+                any(_has_retention(log, each.partition.topic) for each in parts),
                 len(view.members),
                 view.name,
             )
@@ -896,3 +899,9 @@ class QueueTotals:
         if not self._left:
             shown = [self._read[each] for each in labelled(list(self._read), now_ms)]
             self._found = len(self._read), self._fullness, shown
+
+
+def _has_retention(log: ReplicatedLog, name: str) -> bool:
+    assert log.attached is not None, "a leader has a state"
+    topic = log.attached.state_machine.topic_by_name(name)
+    return topic is not None and bool(topic.retention)

@@ -410,6 +410,11 @@ CHAPTERS = (
                 "group",
             ),
             _gauge("queue_paused", "1 for each of the same queues that is paused.", "group"),
+            _gauge(
+                "queue_has_retention",
+                "1 for each of the same queues that reads a topic with a retention.",
+                "group",
+            ),
             _gauge("queue_workers", "Workers of the same queues.", "group"),
             _gauge(
                 "queue_table_fill_ratio",
