@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from distlog.base.levels import (
     DORMANT_WINDOWS_LEVEL,
     FIRST_LEVEL,
+    GAPS_LEVEL,
     GROUP_LIFETIME_LEVEL,
     KEPT_OFFSETS_LEVEL,
     ORPHANS_LEVEL,
@@ -29,6 +30,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.access import UserTable
 from distlog.state.archive import encode_archives
+from distlog.state.gaps import GapTable
 from distlog.state.groups.stored import GroupTable
 from distlog.state.groups.timing import TimingTable
 from distlog.state.ids import LOCAL_ID, PARTITION_ID_SHIFT
@@ -70,7 +72,7 @@ class Trim(NamedTuple):
     """A move of a partition's start."""
 
     old_start_offset: int
-    # One past the last deleted offset that was not aborted; 0 if there is none.
+    # One past the last deleted offset that had a record, as far as the state knows.
     records_end: int
     start_offset: int
 
@@ -93,6 +95,7 @@ class State:
         self.shards = ShardTable()
         self.ownership = topics.ownership
         self.moves = MoveTable()
+        self.gaps = GapTable()
         self.transactions = TransactionTable(self.groups, topics.by_id)
         # The access policy.  Each change replaces the whole object and notifies `policy_changed`.
         self.policy: Policy = NO_POLICY
@@ -235,14 +238,22 @@ class State:
         if partition.start_offset > old_start_offset:
             aborted = self.transactions.partitions.aborted(partition.partition_id)
             end = aborted.run_start(start_offset) if aborted else start_offset
-            trim = Trim(old_start_offset, end if end > old_start_offset else 0, start_offset)
+            self.add_gap(partition, end, start_offset)
+            records_end = self.gaps.records_end(partition.partition_id, end)
+            trim = Trim(old_start_offset, records_end, start_offset)
             self.trimmed.notify(partition.partition_id, trim)
         self.transactions.partitions.trimmed(partition.partition_id, partition.uncleaned_offset)
+
+    def add_gap(self, partition: Partition, first: int, end: int) -> None:
+        """Note that the offsets [first, end) of a partition have no records."""
+        if self.level >= GAPS_LEVEL:
+            self.gaps.add(partition.partition_id, first, end)
 
     def delete_topic(self, topic: Topic) -> None:
         """Delete a topic, and every row of any table that refers to the topic."""
         for partition in topic.partitions:
             self.transactions.partitions.deleted(partition.partition_id)
+            self.gaps.delete(partition.partition_id)
         self.transactions.staged.topic_deleted(topic.topic_id)
         self.queues.partitions_deleted({each.partition_id for each in topic.partitions})
         self._orphan_windows(topic)
@@ -276,6 +287,8 @@ class OnMove(Enum):
     EVERYWHERE = auto()
     # The rows record the shards, the owners and the move itself.  No other table may declare this.
     BOOKKEEPING = auto()
+    # The rows stay behind and stay true.  Only monitoring reads them, and works without them.
+    STAYS = auto()
 
 
 class Section(NamedTuple):
@@ -349,6 +362,7 @@ QUEUE_TOPICS = 26
 OWNERSHIP = 27
 PARKED = 29
 MOVE_TABLE = 30
+GAPS = 31
 SCHEMA_SECTIONS = range(20, 23)
 TRANSACTION_SECTIONS = range(11, 16)
 TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES, STAGED_OFFSETS, PARTICIPANT_LISTS = TRANSACTION_SECTIONS
@@ -476,6 +490,13 @@ SECTIONS = (
         "moves",
         capture=lambda state: [state.moves.capture()],
         restorer=lambda state: state.moves.restore,
+        on_new_history=_keep_rows,
+    ),
+    Section(
+        {GAPS: OnMove.STAYS},
+        "gaps",
+        capture=lambda state: [state.gaps.rows()],
+        restorer=lambda state: state.gaps.restore,
         on_new_history=_keep_rows,
     ),
 )

@@ -85,6 +85,7 @@ class GroupTroubles:
         now_ms = self._log.clock.wall_ms()
         try:
             completed = await self._completed(page)
+            await self._log.group_losses.learn(chain.from_iterable(completed.values()))
             self._find_losses(completed, repeated)
             await self._find_stalls(completed, now_ms)
         except DistlogError:

@@ -26,8 +26,10 @@ from distlog.security.tls import Credentials
 from distlog.server.common.authorization import follow_policy
 from distlog.server.grpc import group_service
 from distlog.server.kafka.wire.error_codes import Code
+from distlog.state.commands import CommitOffsets, StoreGroup
 from distlog.state.configs import MIRROR_SYNCED
 from distlog.state.groups.limits import STORED
+from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from tests.compat.kafka_parity.scenarios import producing
 from tests.simulation.monitoring.watched import watching
 from tests.simulation.object_store.replays import MemoryStore
@@ -146,6 +148,60 @@ def test_slow_consumer_that_skips_between_scrapes(shard):
         assert await watched.doctor() == []
 
     watching(story, shard + 1)
+
+
+async def restart(watched):
+    """Restart all nodes from checkpoints, so that none has seen a trim."""
+    for shard in watched.shards:
+        for machine in shard.machines.values():
+            await machine.stop()
+            await machine.start()
+    await watched.shards.ready()
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+def test_aborted_records_are_no_loss_after_a_restart(shard):
+    async def story(watched):
+        await watched.client.create_topic("t", shards=shard)
+        await commit(watched, 0, "behind")
+        await commit(watched, await write(watched))
+        for end in 2, 3:
+            producer = Producer(watched.kafka, 2)
+            assert not await producer.open()
+            assert not await producer.send(0, b"x", shard=shard)
+            assert not await producer.end(commit=False)
+            await asyncio.sleep(1)
+            await watched.client.trim_topic("t", start_offset=end)
+            await restart(watched)
+            (finding,) = [each for each in await watched.findings() if each.check == "loss"]
+            assert finding.problem.startswith("The group behind has lost 1 record:")
+
+    watching(story, shard + 1)
+
+
+@run_by(watching)
+async def test_loss_ends_for_a_member_that_does_not_commit(watched):
+    await watched.client.create_topic("t")
+    await commit(watched, 0)
+    await watched.client.trim_topic("t", start_offset=await write(watched, 10))
+    await watched.minutes(16)
+    assert await watched.doctor() == ["loss g"]
+    member = StoredMember("m", "", "client", "host", 3_600_000, 3_600_000, b"", b"")
+    joined = StoredGroup("g", 1, "consumer", "range", "m", (member,))
+    await watched.log.writes.propose_as_leader(StoreGroup(joined))
+    assert await watched.doctor() == []
+    await restart(watched)
+    assert await watched.doctor() == []
+    await commit_as_member(watched, await write(watched))
+    assert await watched.doctor() == [], "the first commit is no new loss"
+    await watched.client.trim_topic("t", start_offset=await write(watched))
+    assert await watched.doctor() == ["loss g"]
+
+
+async def commit_as_member(watched, offset):
+    topic = watched.log.attached.state_machine.topic_by_name("t")
+    offsets = (CommittedOffset(topic.topic_id, 0, offset),)
+    await watched.log.writes.propose_as_leader(CommitOffsets("g", "m", 1, offsets))
 
 
 @run_by(watching)
