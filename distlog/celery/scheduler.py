@@ -53,7 +53,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
                 # If the failed request has stored its claim, the next attempt loses against it.
                 logger.warning("cannot claim a run, retrying name=%r problem=%r", entry.name, error)
                 self.connection.collect()
-                vars(self).pop("producer", None)
+                self.__dict__.pop("producer", None)
                 pause_s = min(pause_s, RETRY_PAUSE_S)
         return pause_s
 

@@ -116,10 +116,11 @@ def test_installed_generated_code_imports(installation: Installation) -> None:
 
 
 def test_every_installed_module_imports(installation: Installation) -> None:
+    # The scheduler for Django needs a project.  tests/applications imports it.
     program = (
         "import importlib, pkgutil, distlog\n"
         "for module in pkgutil.walk_packages(distlog.__path__, 'distlog.'):\n"
-        "    if not module.name.endswith('__main__'): "
+        "    if not module.name.endswith(('__main__', 'django_scheduler')): "
         "print(importlib.import_module(module.name).__file__)"
     )
     done = installation.run("python", "-c", program)
