@@ -46,6 +46,7 @@ INPUT_COUNT = 150
 # The workers run without faults for this long, before and after the faults.
 CALM_S = 1.0
 FAULTS_S = 3.0
+TRANSFER_COUNT = 30
 # So small that every run spills ranges and pointers, and that ids expire and are evicted.
 SMALL = TransactionLimits(id_count_max=8, open_count_max=7, idle_ms_max=3000, spill_count=2)
 
@@ -55,10 +56,13 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TransactionTable.__init__, "__defaults__", (SMALL,))
 
 
-def simulate_workers(seed: int, *, is_calm: bool = False) -> SimulatedCluster:
+def simulate_workers(
+    seed: int, *, is_calm: bool = False, has_transfers: bool = False
+) -> SimulatedCluster:
     """Run one schedule.  The cluster's `failures` list the violations.
 
     is_calm: one node without faults, which is several times faster.
+    has_transfers: the only faults are transfers of leadership, which most transactions survive.
     """
 
     async def run() -> SimulatedCluster:
@@ -72,7 +76,7 @@ def simulate_workers(seed: int, *, is_calm: bool = False) -> SimulatedCluster:
         await _create_topics(await wait_for_leader(cluster))
         outcomes = Outcomes()
         readers = [Reader(each) for each in PARTITIONS]
-        await _load(cluster, outcomes, readers)
+        await _load(cluster, outcomes, readers, has_transfers)
         await _check(cluster, outcomes, readers)
         return cluster
 
@@ -91,7 +95,9 @@ async def _create_topics(log: ReplicatedLog) -> None:
         )
 
 
-async def _load(cluster: SimulatedCluster, outcomes: Outcomes, readers: Sequence[Reader]) -> None:
+async def _load(
+    cluster: SimulatedCluster, outcomes: Outcomes, readers: Sequence[Reader], has_transfers: bool
+) -> None:
     ports = Ports(cluster)
     tasks = []
 
@@ -103,7 +109,11 @@ async def _load(cluster: SimulatedCluster, outcomes: Outcomes, readers: Sequence
     tasks += [asyncio.ensure_future(start_workers(each)) for each in PARTITIONS]
     tasks += [asyncio.ensure_future(each.follow(cluster)) for each in readers]
     await asyncio.sleep(CALM_S)
-    if len(cluster.names) > 1:
+    if has_transfers:
+        for _ in range(TRANSFER_COUNT):
+            await (await wait_for_leader(cluster)).admin.transfer_leadership()
+            await asyncio.sleep(0.2 * cluster.random.random())
+    elif len(cluster.names) > 1:
         faults = Faults(cluster)
         await faults.run(cluster.loop.time() + FAULTS_S)
         await faults.heal()
@@ -169,6 +179,19 @@ def test_each_input_has_its_result_exactly_once(seed: int) -> None:
     assert not cluster.failures, "\n".join(cluster.failures)
     for event in ("commits", "aborts", "workers fenced", "requests delayed"):
         assert cluster.counts[event], event
+
+
+@pytest.mark.seeds(4, sample=1)
+@pytest.mark.timeout(600)
+def test_ends_on_old_connections_tear_nothing(seed: int) -> None:
+    # Not every schedule has such an end.
+    for attempt in range(10):
+        cluster = simulate_workers(10 * seed + attempt, has_transfers=True)
+        print(cluster.counts)
+        assert not cluster.failures, "\n".join(cluster.failures)
+        if cluster.counts["ends on a connection of an earlier term"]:
+            return
+    pytest.fail("no new leader took an end on an old connection")
 
 
 # --- Rules left out -------------------------------------------------------------------------------
