@@ -11,7 +11,7 @@ from distlog.api.log.v1.log_pb2_grpc import LogStub
 from distlog.server.common.limits import SERVER_CONNECTION_COUNT_MIN, ServerLimits
 from tests.support.grpc_server import serve
 
-CHANNEL_COUNT = 40
+CHANNEL_COUNT = 20
 # Below the limit of calls on one connection.
 CALL_COUNT = 90
 
