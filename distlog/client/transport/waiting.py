@@ -14,6 +14,7 @@ from distlog.errors import (
     DistlogError,
     LoginExpired,
     NoLeader,
+    ObjectStoreFailed,
     OutcomeUnknown,
     Overloaded,
     QuotaExceeded,
@@ -75,6 +76,8 @@ class Waiting:
                 error.problem,
                 self._hint,
             )
+        elif isinstance(error, ObjectStoreFailed):
+            logger.warning("calls wait for the object store: check that store problem=%s", error)
         elif isinstance(error, QuotaExceeded):
             logger.warning("calls wait for a quota: raise it, or send less problem=%s", error)
         elif isinstance(error, Overloaded | StorageFull | DescriptorsExhausted):

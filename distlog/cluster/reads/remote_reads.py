@@ -91,6 +91,8 @@ TABLE_RANGE_SIZE = 128 << 10
 TABLE_RANGE_SIZE_MIN = PAGE_SIZE
 # Readers get an error after this time.  The download goes on.
 STALL_S = 10.0
+# The Python client gives a node 5 s for a record, so it must hear of a silent store before that.
+SILENCE_S = 4.0
 # Readers of an object get its last error for this long, before the node asks the store again.
 FAILURE_KEPT_S = 1.0
 # A failure shows in the node's status for this long, and is logged once in this time.
@@ -207,6 +209,20 @@ class RemoteReads:
             elif not ahead_size and self._cached_row(source, offset) is None:
                 self._download_expected(source, offset)
             raise
+
+    async def wait_unless_silent(self, downloading: Downloading) -> None:
+        """Wait for a stream's download, or for a while.
+
+        Raises ObjectStoreFailed if the store sends nothing meanwhile.  The download goes on, and
+        the store may only be slow, so this counts as no failure of the node.
+        """
+        size = self.downloaded_size
+        running = set(self._streams.began_at)
+        await asyncio.wait([downloading.done], timeout=SILENCE_S)
+        is_stuck = bool(running & self._streams.began_at.keys()) and not downloading.done.done()
+        if is_stuck and self.downloaded_size == size:
+            problem = f"it has completed no download for {SILENCE_S:g} s"
+            raise ObjectStoreFailed(self.url, UNAVAILABLE, problem)
 
     def _forget(self, wanted: tuple[str, int], done: asyncio.Future[Any]) -> None:
         # The future of a download would keep its bytes in memory.

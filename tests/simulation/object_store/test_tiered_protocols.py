@@ -153,6 +153,21 @@ def test_python_client_reads_on_after_an_outage(is_hanging: bool) -> None:
     simulated(story, store)
 
 
+def test_consumer_names_a_hanging_store(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await archived(cluster)
+        cluster.is_store_hanging = True
+        async with client_of(cluster, timeout_s=9) as client:
+            with pytest.raises(ObjectStoreFailed):
+                async with client.consume(EVENTS.topic, end="latest") as records:
+                    await anext(records)
+        cluster.is_store_hanging = False
+
+    simulated(story, FaultyStore())
+    assert "calls wait for the object store" in caplog.text
+    assert "check that the nodes are running" not in caplog.text
+
+
 def test_python_client_names_the_cause_when_it_gives_up() -> None:
     store = FaultyStore()
 
