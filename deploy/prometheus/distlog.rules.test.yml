@@ -603,6 +603,47 @@ tests:
             exp_annotations:
               summary: "a job of the queue mail has been due for more than 15 minutes"
               runbook: docs/operate/alerts.md#distlogqueuebacklogold
+  - name: QueueBacklogOld while paused
+    interval: 1m
+    input_series:
+      - {series: 'distlog_queue_oldest_age_seconds{job="distlog", instance="n1", group="safe"}', values: '1000x10'}
+      - {series: 'distlog_queue_paused{job="distlog", instance="n1", group="safe"}', values: '1x10'}
+      - {series: 'distlog_queue_has_retention{job="distlog", instance="n1", group="safe"}', values: '0x10'}
+      - {series: 'distlog_queue_oldest_age_seconds{job="distlog", instance="n1", group="expiring"}', values: '1000x10'}
+      - {series: 'distlog_queue_paused{job="distlog", instance="n1", group="expiring"}', values: '1x10'}
+      - {series: 'distlog_queue_has_retention{job="distlog", instance="n1", group="expiring"}', values: '1x10'}
+      - {series: 'distlog_queue_oldest_age_seconds{job="distlog", instance="n1", group="forgotten"}', values: '90000x10'}
+      - {series: 'distlog_queue_paused{job="distlog", instance="n1", group="forgotten"}', values: '1x10'}
+      - {series: 'distlog_queue_has_retention{job="distlog", instance="n1", group="forgotten"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DistlogQueueBacklogOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, group: expiring}
+            exp_annotations:
+              summary: "a job of the queue expiring has been due for more than 15 minutes"
+              runbook: docs/operate/alerts.md#distlogqueuebacklogold
+          - exp_labels: {severity: warning, job: distlog, group: forgotten}
+            exp_annotations:
+              summary: "a job of the queue forgotten has been due for more than 15 minutes"
+              runbook: docs/operate/alerts.md#distlogqueuebacklogold
+  - name: MemberGone
+    interval: 1m
+    input_series:
+      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n5"}', values: '0x30'}
+      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n4"}', values: '0x30'}
+      - {series: 'distlog_node_info{job="distlog", instance="n4", node_id="n4"}', values: '1x30'}
+      - {series: 'up{job="distlog", instance="n5"}', values: '0x14 stale'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: DistlogMemberGone
+      - eval_time: 27m
+        alertname: DistlogMemberGone
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, member: n5}
+            exp_annotations:
+              summary: "no node has a connection to n5, and it is no target of Prometheus"
+              runbook: docs/operate/alerts.md#distlogmembergone
   - name: InternalErrors
     interval: 1m
     input_series:

@@ -14,6 +14,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not respond"
           runbook: docs/operate/alerts.md#distlognodedown
+      - alert: DistlogMemberGone
+        # For a member that is no target any more, such as a pod that stays Pending.  `up` names no member, so any target that is down explains the loss.
+        expr: >-
+          max by (job, namespace, release, shard, member) (distlog_member_connected) == 0 unless on (job, namespace, release, shard, member) label_replace(distlog_node_info, "member", "$1", "node_id", "(.*)") unless on (job, namespace, release) up{job="distlog"} == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "no node has a connection to {{ $labels.member }}, and it is no target of Prometheus"
+          runbook: docs/operate/alerts.md#distlogmembergone
       - alert: DistlogNodeRestarts
         expr: >-
           changes(distlog_start_time_seconds[1h]) > 2
@@ -312,8 +322,9 @@ groups:
           summary: "unfinished jobs were removed from their topic"
           runbook: docs/operate/alerts.md#distlogjobslost
       - alert: DistlogQueueBacklogOld
+        # A paused queue has a day, unless a retention can delete its jobs.
         expr: >-
-          max by (job, namespace, release, group) (distlog_queue_oldest_age_seconds) > 900
+          max by (job, namespace, release, group) (distlog_queue_oldest_age_seconds > 86400 or (distlog_queue_oldest_age_seconds > 900 unless (distlog_queue_paused == 1 and distlog_queue_has_retention == 0)))
         for: 2m
         labels:
           severity: warning
