@@ -30,7 +30,7 @@ def configuration(node: NodeProcess, address: str, pki: Path | None) -> str:
         server = (
             f"listen {address} ssl; ssl_certificate {pki}/n1.pem; ssl_certificate_key {pki}/n1.key;"
         )
-        location = location.replace("}", tls.replace("/etc/distlog", str(pki)) + "}")
+        location = location.replace("\n}", tls.replace("/etc/distlog", str(pki)) + "}")
     location = location.replace("http://127.0.0.1:8405", node.console_url)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {kind};" for kind in kinds)

@@ -12,9 +12,11 @@ import html
 import logging
 import math
 import re
+import zlib
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
+from email.utils import formatdate
 from functools import cache
 from importlib.resources import files
 from string import Template
@@ -80,6 +82,14 @@ HEADERS = [
     (b"cross-origin-opener-policy", b"same-origin"),
     (b"cross-origin-resource-policy", b"same-origin"),
 ]
+# Smaller responses fit into a few packets anyway.
+COMPRESSED_SIZE_MIN = 8 << 10
+# Matches `Accept-Encoding` if it has gzip, and its weight is not 0.
+TAKES_GZIP = re.compile(r"(^|,) *gzip *(,|$|; *q=(1|0\.0*[1-9]))", re.IGNORECASE)
+
+
+class _HeadSent(Exception):
+    """Ends the response to a HEAD request, whose body might be an endless stream."""
 
 
 class ConsoleApp:
@@ -117,8 +127,13 @@ class ConsoleApp:
         async def send_with_headers(message: Message) -> None:
             if "headers" in message:
                 caching = (b"cache-control", b"no-store" if is_api else b"no-cache")
-                message["headers"] = [*message["headers"], *HEADERS, caching]
+                now = formatdate(self._gateway.log.clock.wall_ms() / 1000, usegmt=True)
+                date = (b"date", now.encode())
+                message["headers"] = [*message["headers"], *HEADERS, caching, date]
             await send(message)
+            if request.method == "HEAD":
+                await send({"type": "http.response.body"})
+                raise _HeadSent
 
         with ExitStack() as held:
             try:
@@ -137,7 +152,8 @@ class ConsoleApp:
                 return
             except Exception as error:
                 response = self._refusal(request, error)
-            await response(_without_range(scope), receive, send_with_headers)
+            with suppress(_HeadSent):
+                await response(_without_range(scope), receive, send_with_headers)
 
     async def get_description(self, call: Call) -> dict:  # type: ignore[type-arg]
         """Describe this API in OpenAPI 3.1."""
@@ -185,11 +201,12 @@ class ConsoleApp:
         _check_origin(request.headers)
         if self._gateway.services.calls.stopping:
             raise ShuttingDown(STOP_RETRY_DELAY_S)
+        method = "GET" if request.method == "HEAD" else request.method
         if is_registry_path(request.scope["raw_path"]):
             scope = request.scope
-            target = parse_target(request.method, scope["raw_path"], scope["query_string"])
+            target = parse_target(method, scope["raw_path"], scope["query_string"])
             call = await self._begin(request, target.pattern.replace(" ", " /"), held)
-            return await self._registry.respond(call, target)
+            return _compressed(request, await self._registry.respond(call, target))
         # Match the path as it was sent, because the name of a group may contain an encoded slash.
         path = request.scope["raw_path"].decode()
         found = {
@@ -199,14 +216,15 @@ class ConsoleApp:
         }
         if not found:
             raise HttpRefusal(404, "path", "there is no such operation: see /v1/openapi.json")
-        if request.method not in found:
-            return _wrong_method(list(found))
-        route, match = found[request.method]
+        if method not in found:
+            return _wrong_method([*found, "HEAD"] if "GET" in found else list(found))
+        route, match = found[method]
         request.scope["path_params"] = match.groupdict()
         call = await self._begin(request, f"{route.method} {route.path}", held, route.is_public)
         response = await route.respond(call, self._limits, self._bodies)
-        is_reading = call.reading_since_s is not None
-        return ChargedResponse(self._gateway, call, response) if is_reading else response
+        if call.reading_since_s is not None:
+            return ChargedResponse(self._gateway, call, response)
+        return _compressed(request, response)
 
     async def _begin(
         self, request: Request, method: str, held: ExitStack, is_public: bool = False
@@ -233,7 +251,7 @@ class ConsoleApp:
                 exc_info=error,
             )
             error = InternalError(incident_id)
-        if isinstance(error, OutcomeUnknown) and request.method == "GET":
+        if isinstance(error, OutcomeUnknown) and request.method in ("GET", "HEAD"):
             # A read has no outcome, so the caller can simply repeat it.
             error = NoLeader(error.cause, RETRY_DELAY_S)
         body: object
@@ -257,6 +275,20 @@ class ConsoleApp:
             if self._gateway.gate.tokens is not None:
                 headers["www-authenticate"] += ', Bearer realm="distlog"'
         return respond(body, status, headers)
+
+
+def _compressed(request: Request, response: Response) -> Response:
+    """Compress a large response, if the client accepts that.
+
+    Records do not come here: they may not shrink, and would hold up the event loop.
+    """
+    is_large = len(response.body) >= COMPRESSED_SIZE_MIN
+    if is_large and TAKES_GZIP.search(request.headers.get("accept-encoding", "")):
+        response.body = zlib.compress(response.body, level=1, wbits=16 + zlib.MAX_WBITS)
+        response.headers["content-length"] = str(len(response.body))
+        response.headers["content-encoding"] = "gzip"
+        response.headers["vary"] = "Accept-Encoding"
+    return response
 
 
 def _with_relative_links(page: str, scope: Scope) -> str:

@@ -78,7 +78,7 @@ class RecordDecoder:
 
         If the query asks for decoding, the filter sees the decoded keys and values.
         """
-        wanted = filter_of(query)
+        wanted = filter_of(query, call.note_undecoded)
         sees_content = (query.q, query.key, query.field) != (UNSET, UNSET, UNSET)
         if query.decode and sees_content and self._gateway.log.schemas.table.version_count:
             sees_keys = query.key is not UNSET or _sees(query, "key")
@@ -91,7 +91,7 @@ class RecordDecoder:
     ) -> list[KafkaRecord]:
         def plain(data: bytes | None, decoded: Decoded | None) -> bytes | None:
             if decoded and decoded.problem:
-                call.undecoded = call.undecoded or decoded.problem.removeprefix("value: ")
+                call.note_undecoded(decoded.problem.removeprefix("value: "))
             return DecodedJson(decoded.json.encode()) if decoded and decoded.json else data
 
         decoded = await self.decode_some(call, records, keys=sees_keys, values=sees_values)

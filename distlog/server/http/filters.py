@@ -10,6 +10,7 @@ first.
 from __future__ import annotations
 
 import codecs
+import json
 import operator
 import re
 from collections.abc import Awaitable, Callable, Sequence
@@ -23,9 +24,19 @@ from msgspec import UNSET
 from distlog.errors import InvalidRequest
 from distlog.records.kafka import KafkaRecord
 from distlog.server.http.schemas import INT64_MAX, FilterQuery
-from distlog.server.http.shown_texts import escaped_tests, plain_tests, shown_tests, without_quotes
+from distlog.server.http.shown_texts import (
+    DecodedJson,
+    escaped_tests,
+    plain_tests,
+    shown_tests,
+    without_quotes,
+)
 
 NUMBER = re.compile(r"-?[0-9]{1,400}(\.[0-9]{1,400})?([eE][-+]?[0-9]{1,9})?")
+# A decimal of a schema is a string in JSON, with all the digits of its scale.
+DECIMAL = re.compile(r"-?(0|[1-9][0-9]{0,400})(\.[0-9]{1,400})?")
+OBJECT_START = re.compile(rb"[\[\s]{0,100}\{")
+UNREADABLE = "a value looks like JSON, but could not be parsed"
 INDEX = re.compile(r"[0-9]{1,9}")
 # As in `items[0]` and `items[*]`.
 BRACKETS = re.compile(r"\[([0-9]+)\]|\[\*?\]")
@@ -63,8 +74,11 @@ class Filter:
 EVERYTHING = Filter()
 
 
-def filter_of(query: FilterQuery) -> Filter:
-    """Return the filter for records that meet all conditions of a query.  Raises InvalidRequest."""
+def filter_of(query: FilterQuery, report: Callable[[str], None] = lambda _problem: None) -> Filter:
+    """Return the filter for records that meet all conditions of a query.  Raises InvalidRequest.
+
+    The filter calls `report` for a record that might match, but that it cannot read.
+    """
     if query.ignore_case and query.encoding != "text":
         raise InvalidRequest("ignore_case", "works only for text")
     if query.header is UNSET and query.header_value is not UNSET:
@@ -87,7 +101,9 @@ def filter_of(query: FilterQuery) -> Filter:
     as_shown = query.as_shown and query.encoding == "text"
     if query.key is not UNSET:
         key = bytes_of("key", query.key, query.encoding)
-        parts.append(text_filter(key, "key", exact=True, as_shown=as_shown))
+        parts.append(
+            text_filter(key, "key", exact=True, ignore_case=query.ignore_case, as_shown=as_shown)
+        )
     if query.header is not UNSET:
         parts.append(_header_filter(query, query.header))
     if query.q is not UNSET:
@@ -106,7 +122,7 @@ def filter_of(query: FilterQuery) -> Filter:
         text = None if query.field_value is UNSET else query.field_value
         if text and query.as_shown:
             text = without_quotes(text)
-        parts.append(_field_filter(parse_path(query.field), query.field_test, text))
+        parts.append(_field_filter(query, parse_path(query.field), text, report))
     if not parts:
         return EVERYTHING
     matches = _all([each.matches for each in parts])
@@ -170,18 +186,17 @@ def text_filter(
 
 
 def _header_filter(query: FilterQuery, name: str) -> Filter:
+    is_named, has_name = plain_tests(name.encode(), exact=True, ignore_case=query.ignore_case)
     if query.header_value is UNSET:
-        needle = name.encode()
         return Filter(
-            lambda record: any(each == name for each, _ in record.headers),
-            lambda data: needle in data,
+            lambda record: any(is_named(each.encode()) for each, _ in record.headers), has_name
         )
     tests_of = shown_tests if query.as_shown else plain_tests
-    tests = tests_of(query.header_value.encode(), exact=True)
+    tests = tests_of(query.header_value.encode(), exact=True, ignore_case=query.ignore_case)
 
     def matches(record: KafkaRecord) -> bool:
-        values = (data for each, data in record.headers if each == name and data is not None)
-        return any(map(tests.field, values))
+        values = (data for each, data in record.headers if is_named(each.encode()))
+        return any(data is not None and tests.field(data) for data in values)
 
     return Filter(matches, tests.batch)
 
@@ -197,28 +212,47 @@ def parse_path(text: str) -> list[str]:
     return steps
 
 
-def _field_filter(path: list[str], test: str, text: str | None) -> Filter:
+def _field_filter(
+    query: FilterQuery, path: list[str], text: str | None, report: Callable[[str], None]
+) -> Filter:
     """Return the filter for a field of a JSON value.  Without `text`, the field need only exist."""
-    passes = (lambda _value: True) if text is None else _comparison(test, text)
+    passes_stored = _comparison(query, text, has_decimals=False)
+    passes_decoded = _comparison(query, text, has_decimals=True)
     names = [each.encode() for each in path if not INDEX.fullmatch(each)]
     needle = names[-1] if names else b""
-    if text and test == "equals" and not NUMBER.fullmatch(text):
+    is_literal = query.field_test == "equals" and not query.ignore_case
+    if text and is_literal and not NUMBER.fullmatch(text):
         # Search for the value itself, unless it is a number: numbers have several spellings.
         needle = text.encode()
 
+    def may_match(data: bytes) -> bool:
+        # JSON may spell any character as an escape.
+        return needle in data or b"\\" in data
+
     def matches(record: KafkaRecord) -> bool:
+        passes = passes_decoded if type(record.value) is DecodedJson else passes_stored
+        data = (record.value or b"").removeprefix(codecs.BOM_UTF8)
         try:
-            document = _decode((record.value or b"").removeprefix(codecs.BOM_UTF8))
-            return _has_field(document, path, passes)
+            return _has_field(_decode(data), path, passes)
         except (msgspec.DecodeError, ValueError, ArithmeticError, RecursionError):
+            if OBJECT_START.match(data) and may_match(data):
+                report(UNREADABLE)
             return False
 
-    # JSON may spell any character as an escape.
-    return Filter(matches, lambda data: needle in data or b"\\" in data)
+    return Filter(matches, may_match)
 
 
 def _decode(data: bytes | msgspec.Raw) -> Any:
-    return (JSON if len(data) <= WHOLE_SIZE_MAX else ONE_LEVEL).decode(data)
+    if len(data) > WHOLE_SIZE_MAX:
+        return ONE_LEVEL.decode(data)
+    try:
+        return JSON.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        if not bytes(data).lstrip().startswith((b"{", b"[")):
+            raise
+        # Programs also write NaN, half of a surrogate pair, and Latin-1.
+        text = bytes(data).decode(errors="replace")
+        return json.loads(text, parse_float=Decimal, parse_constant=str)
 
 
 def _opened(value: Any) -> Any:
@@ -244,8 +278,18 @@ def _has_field(value: Any, path: list[str], passes: Callable[[Any], bool]) -> bo
     return passes(value) or (type(value) is list and any(passes(_opened(each)) for each in value))
 
 
-def _comparison(test: str, text: str) -> Callable[[Any], bool]:
-    """Return a test that compares numbers as numbers, and all other plain values as text."""
+def _comparison(
+    query: FilterQuery, text: str | None, *, has_decimals: bool
+) -> Callable[[Any], bool]:
+    """Return a test that compares numbers as numbers, and all other plain values as text.
+
+    Without `text`, every value passes.  With `has_decimals`, the string "12.50" equals 12.5.
+    """
+    if text is None:
+        return lambda _value: True
+    test = query.field_test
+    fold: Callable[[str], str] = str.casefold if query.ignore_case else str
+    wanted = fold(text)
     compare: Callable[[Any, Any], bool] = COMPARISONS[test]  # type: ignore[assignment]
     number = Decimal(text) if NUMBER.fullmatch(text) else None
     is_ordering = test in ("less", "greater")
@@ -258,9 +302,12 @@ def _comparison(test: str, text: str) -> Callable[[Any], bool]:
             # Prices and large ids often come in quotes.
             if is_ordering and number is not None:
                 return bool(NUMBER.fullmatch(value)) and compare(Decimal(value), number)
-            return compare(value, text)
+            is_decimal = has_decimals and test != "contains" and DECIMAL.fullmatch(value)
+            if is_decimal and number is not None:
+                return compare(Decimal(value), number)
+            return compare(fold(value), wanted)
         if kind is bool or value is None:
-            return not is_ordering and compare(LITERALS[value], text)
+            return not is_ordering and compare(LITERALS[value], wanted)
         if test == "contains":
             return text in str(value)
         if number is None:

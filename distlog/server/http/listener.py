@@ -189,7 +189,7 @@ class HttpConnection(H11Protocol):
         self._expect_within(None)
         self._owner.closed(self)
         # Interrupt only reads.  Other requests run to their end, so the audit log has the outcome.
-        if self._scope is not None and self.scope["method"] == "GET":
+        if self._scope is not None and self.scope["method"] in ("GET", "HEAD"):
             self.interrupt()
         # After a reset, uvicorn leaves its timer running, which would keep this connection.
         self._unset_keepalive_if_required()

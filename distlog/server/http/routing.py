@@ -87,6 +87,10 @@ class Call:
     # Why the request's filter could not decode some record; "" if it decoded all.
     undecoded: str = ""
 
+    def note_undecoded(self, problem: str) -> None:
+        """Keep the first reason why the filter could not decode a record."""
+        self.undecoded = self.undecoded or problem
+
 
 @dataclass(frozen=True)
 class Route:

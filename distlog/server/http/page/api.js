@@ -10,6 +10,9 @@
 /** @typedef {Record<string, string | number | boolean | null | undefined>} Query */
 
 const TIMEOUT_MS = 30_000;
+// A slow request makes the page ask for a file, which a node that runs sends at once.
+const SLOW_MS = 2000;
+const PROBE_MS = 3000;
 // A request that a quota has refused is repeated shortly before its time, and then waits for its
 // turn at the node.  It also asks now and then whether the quota still exists.
 const TURN_LEAD_S = 2;
@@ -29,7 +32,9 @@ addEventListener("popstate", () => {
   staying = new AbortController();
 });
 
-/** A refusal of the node, or no response. */
+let isProbing = false;
+
+/** A refusal of the node or of a proxy, or no response. */
 export class Failure extends Error {
   /** @param {string} reason @param {string} message */
   constructor(reason, message) {
@@ -116,18 +121,58 @@ function sleep(ms, signal) {
  */
 async function attempt(target, request, waitS, signal) {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const slow = setTimeout(probe, SLOW_MS);
+  /** @type {Response | undefined} */
+  let response;
   try {
-    const response = await fetch(target, {
+    response = await fetch(target, {
       ...request,
+      // The node never redirects.
+      redirect: "manual",
       headers: { ...request.headers, Prefer: `wait=${waitS}` },
       signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
     });
-    return { response, body: await bodyOf(response) };
+    showSilence(false);
+    const body = await bodyOf(response);
+    if (response.ok || body.reason || body.error_code) return { response, body };
   } catch {
     signal?.throwIfAborted();
-    const outcome = request.method ? " The change may have been made." : "";
-    throw new Failure("UNREACHABLE", `The node at ${location.host} does not answer.${outcome}`);
+  } finally {
+    clearTimeout(slow);
   }
+  const outcome = request.method ? " The change may have been made." : "";
+  throw proxyFailure(response) ?? new Failure("UNREACHABLE", `The node at ${location.host} does not answer.${outcome}`);
+}
+
+/** Explain a response that is not the node's.  Return null if it says that the node is away. @param {Response} [response] */
+function proxyFailure(response) {
+  if (!response || response.status >= 500) return null;
+  const isPage = response.ok && response.headers.get("Content-Type")?.startsWith("text/html");
+  if (isPage || response.type === "opaqueredirect" || response.status === 401 || response.status === 403)
+    return new Failure(
+      "PROXY_LOGIN",
+      "A proxy has answered instead of the node. Your session there may have ended: load the page again to sign in.",
+    );
+  return response.ok ? null : new Failure("", `The request was refused with status ${response.status}, probably by a proxy.`);
+}
+
+/** Tell a frozen node from a slow request, long before that request times out. */
+async function probe() {
+  if (isProbing) return;
+  isProbing = true;
+  const silent = setTimeout(showSilence, PROBE_MS, true);
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  await fetch(url("/page/icon.svg"), { method: "HEAD", cache: "no-store", redirect: "manual", signal }).then(
+    () => showSilence(false),
+    () => {},
+  );
+  clearTimeout(silent);
+  isProbing = false;
+}
+
+/** @param {boolean} isSilent */
+function showSilence(isSilent) {
+  document.getElementById("silence")?.togglePopover(isSilent);
 }
 
 /** @param {Response} response @returns {Promise<any>} */

@@ -9,6 +9,7 @@ import { accessView, loginView } from "./access.js";
 import { Failure, get, PREFIX, poll, send, url } from "./api.js";
 import { clusterView, sampleCluster, shardsOf } from "./cluster.js";
 import { h, patch, svg } from "./dom.js";
+import { isUtc, setUtc } from "./format.js";
 import { groupsView, groupView } from "./groups.js";
 import { badge, button, empty, go, heading, muted, needs, problem } from "./parts.js";
 import { queuesView, queueView } from "./queues.js";
@@ -104,6 +105,7 @@ function drawSidebar() {
         "div",
         { class: "row" },
         button("Theme", switchTheme, "plain"),
+        button(isUtc() ? "Local time" : "UTC", switchZone, "plain"),
         session.can_log_out && button("Log out", logOut, "plain"),
         canLogIn && !session.must_log_in && button("Log in", () => show(true), "plain"),
       ),
@@ -115,6 +117,11 @@ function switchTheme() {
   const isDark = (localStorage.getItem("theme") ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
   localStorage.setItem("theme", isDark ? "light" : "dark");
   applyTheme();
+}
+
+function switchZone() {
+  setUtc(!isUtc());
+  show();
 }
 
 function applyTheme() {
@@ -135,7 +142,8 @@ async function checkHealth() {
     // Each further request would add a denial to the audit log.
     const isDenied = error instanceof Failure && error.reason === "NOT_AUTHORIZED";
     if (isDenied) watchHealth(false);
-    health = { tone: "error", text: isDenied ? "" : "No answer" };
+    const text = error instanceof Failure && error.reason === "PROXY_LOGIN" ? "Signed out" : "No answer";
+    health = { tone: "error", text: isDenied ? "" : text };
   }
   drawSidebar();
 }

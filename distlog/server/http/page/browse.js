@@ -2,7 +2,7 @@
 
 import { Failure, get, poll, readMerged, readPage, readTail, url } from "./api.js";
 import { h, patch } from "./dom.js";
-import { count, plural } from "./format.js";
+import { count, parseTime, plural, zoneName } from "./format.js";
 import { isMirror } from "./mirrors.js";
 import { ask, badge, button, doubts, empty, field, go, muted, needs, pager, problem, select, withQuery } from "./parts.js";
 import { exportButton, PREVIEW_SIZE, RecordTable, readDetail, recordDetail, visible } from "./records.js";
@@ -217,13 +217,13 @@ async function showLatest({ topic, query, signal, table, status }) {
 function jump(topic, partition) {
   const content = [
     topic.partition_count > 1 && field("Partition", select("partition", [["", "All partitions"], ...partitionChoices(topic)], partition)),
-    field("Time", h("input", { name: "time", type: "datetime-local", step: 1, autofocus: true }), "In your time zone."),
+    field("Time", h("input", { name: "time", type: "datetime-local", step: 1, autofocus: true }), `In ${zoneName()}.`),
     field("Or offset", h("input", { name: "offset", inputmode: "numeric", pattern: "[0-9, ]+" })),
   ];
   ask("Jump to a time or an offset", content, "Jump", async ({ partition = "0", offset, time }) => {
     if (!offset === !time) throw new Error("Give either a time or an offset.");
     if (offset && !partition) throw new Error("Each partition has its own offsets: choose one.");
-    go(withQuery({ ...AFRESH, partition, offset: offset.replace(/\D/g, ""), time_ms: time && new Date(time).getTime() }));
+    go(withQuery({ ...AFRESH, partition, offset: offset.replace(/\D/g, ""), time_ms: time && parseTime(time) }));
     return "";
   });
 }

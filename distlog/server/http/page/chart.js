@@ -1,7 +1,7 @@
 // Line charts of the last minutes.  The page collects their points itself; nodes keep no history.
 
 import { h, svg } from "./dom.js";
-import { time } from "./format.js";
+import { clockTime, zoneAt } from "./format.js";
 
 /** @typedef {[timeMs: number, value: number | null][]} Series null: no value, which interrupts the line */
 
@@ -103,7 +103,7 @@ export function chart(title, lines, show, base = 10) {
     h(
       "div",
       { class: "axis x" },
-      [end - span, end].map((at) => h("span", {}, end ? time(at).slice(11, 19) : "–")),
+      [end - span, end].map((at) => h("span", {}, end ? `${clockTime(at).slice(11, 19)} ${zoneAt(at)}` : "–")),
     ),
   );
 }

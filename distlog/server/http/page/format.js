@@ -41,11 +41,32 @@ export const size = (bytes) => inUnits(bytes, SIZES);
 /** @param {number} ms */
 export const duration = (ms) => inUnits(ms, DURATIONS);
 
-/** Return a time as 2026-01-31 12:00:00.123, in the browser's zone. @param {number} ms */
-export function time(ms) {
-  const local = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000);
-  return Number.isNaN(local.getTime()) ? `${ms} ms` : local.toISOString().replace("T", " ").slice(0, -1);
+/** Tell whether the user wants times in UTC, and not in the browser's zone. */
+export const isUtc = () => localStorage.getItem("zone") === "UTC";
+/** @param {boolean} isWanted */
+export const setUtc = (isWanted) => localStorage.setItem("zone", isWanted ? "UTC" : "local");
+export const zoneName = () => (isUtc() ? "UTC" : Intl.DateTimeFormat().resolvedOptions().timeZone);
+
+/** Return how many minutes the chosen zone is ahead of UTC at a time. @param {number} ms */
+const minutesAhead = (ms) => (isUtc() ? 0 : -Math.round(new Date(ms).getTimezoneOffset()));
+
+/** Return a time as 2026-01-31 12:00:00.123, in the chosen zone; "" if it is no date. @param {number} ms */
+export function clockTime(ms) {
+  const local = new Date(ms + minutesAhead(ms) * 60_000);
+  return Number.isNaN(local.getTime()) ? "" : local.toISOString().replace("T", " ").slice(0, -1);
 }
+
+/** Return "UTC", or the zone's offset at a time, such as "+01:00". @param {number} ms */
+export function zoneAt(ms) {
+  const minutes = minutesAhead(ms);
+  const distance = new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16);
+  return minutes ? `${minutes < 0 ? "-" : "+"}${distance}` : "UTC";
+}
+
+/** @param {number} ms */
+export const time = (ms) => (clockTime(ms) ? `${clockTime(ms)} ${zoneAt(ms)}` : `${ms} ms`);
+/** Return the milliseconds of a time that the user has entered in the chosen zone. @param {string} text */
+export const parseTime = (text) => new Date(isUtc() ? `${text}Z` : text).getTime();
 
 /** @param {number} ms @param {number} nowMs */
 export function ago(ms, nowMs) {

@@ -80,7 +80,7 @@ export const needs = (action, resource) =>
 export function doubts({ held_count, undecoded }) {
   const texts = [
     held_count > 0 && `An open transaction keeps ${plural(held_count, "record")} from the search.`,
-    !!undecoded && `Some records were not decoded by their schema, so a match may be missing. The first problem: ${undecoded}.`,
+    !!undecoded && `Some records were not decoded, so a match may be missing. The first problem: ${undecoded}.`,
   ];
   return texts.filter(Boolean).map((each) => h("div", { class: "notice warning" }, each));
 }
@@ -277,6 +277,9 @@ export function form(content, buttons, submit, kind = "stack") {
     } catch (error) {
       patch(notice, problem(error));
       notice.scrollIntoView({ block: "nearest" });
+      // The user has closed the dialog.  That ends a wait for a quota, but no request.
+      const isWaitEnded = error instanceof Error && error.name === "AbortError";
+      if (!element.isConnected && !isWaitEnded) toast(`That has failed. ${notice.textContent}`);
     }
     element.ariaBusy = null;
   };

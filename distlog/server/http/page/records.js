@@ -144,8 +144,10 @@ function headerList(viewing, headers) {
   const { filters } = viewing;
   const shown = headers.slice(0, HEADER_COUNT_MAX);
   const share = Math.floor(MARK_COUNT_MAX / (2 * shown.length));
+  /** @param {string | undefined} text @param {string | null} wanted */
+  const same = (text, wanted) => (filters.ignore_case ? text?.toLowerCase() === wanted?.toLowerCase() : text === wanted);
   const rows = shown.map(({ name, value }) => {
-    const isWanted = name === filters.header && (!filters.header_value || value?.text === filters.header_value);
+    const isWanted = same(name, filters.header) && (!filters.header_value || same(value?.text, filters.header_value));
     /** @type {Finder} */
     const find = isWanted ? (text) => [[0, text.length]] : finder(viewing, "headers");
     return [h("dt", {}, marked(name, find(name, false), HIDDEN_IN_LINE, share)), h("dd", {}, preview(value, "null", find, false, share))];

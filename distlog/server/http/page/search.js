@@ -2,7 +2,7 @@
 
 import { get, readMerged, url } from "./api.js";
 import { h, patch } from "./dom.js";
-import { count, plural, time } from "./format.js";
+import { clockTime, count, parseTime, plural, zoneName } from "./format.js";
 import { isMirror } from "./mirrors.js";
 import { badge, button, doubts, empty, field, form, go, heading, meter, muted, problem, select } from "./parts.js";
 import { exportButton, RecordTable } from "./records.js";
@@ -56,7 +56,11 @@ function searchForm(query, listing) {
   const choice = (name, label, labels) => field(label, select(name, Object.entries(labels), query.get(name)));
   /** @param {string} name @param {string} label */
   const moment = (name, label) =>
-    input(name, label, { type: "datetime-local", step: "any", value: query.get(name) && time(Number(query.get(name))) });
+    input(name, `${label} (${zoneName()})`, {
+      type: "datetime-local",
+      step: "any",
+      value: query.get(name) && clockTime(Number(query.get(name))),
+    });
   /** @param {string} name @param {string} label */
   const option = (name, label, value = "true") =>
     h("label", { class: "check" }, h("input", { type: "checkbox", name, value, checked: query.has(name) }), label);
@@ -96,8 +100,13 @@ function searchForm(query, listing) {
   const submit = (/** @type {Record<string, string>} */ values) => {
     if (!CONDITIONS.some((name) => values[name])) throw new Error("Give a text, a key, a field, a header or a time.");
     // The link has milliseconds, so it means the same in every time zone.
-    const ms = (/** @type {string} */ text) => text && new Date(text).getTime();
-    go(url("/search", { ...values, from_time_ms: ms(values.from_time_ms), to_time_ms: ms(values.to_time_ms) }));
+    const ms = (/** @type {string} */ name) => {
+      const linked = query.get(name);
+      // When summer time ends, one hour occurs twice.  A time that is not edited stays in its hour.
+      const isKept = linked && parseTime(values[name]) === parseTime(clockTime(Number(linked)).replace(" ", "T"));
+      return isKept ? linked : values[name] && parseTime(values[name]);
+    };
+    go(url("/search", { ...values, from_time_ms: ms("from_time_ms"), to_time_ms: ms("to_time_ms") }));
   };
   return form(fields, h("button", { class: "primary" }, "Search"), submit, "card padded search");
 }

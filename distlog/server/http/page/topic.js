@@ -148,9 +148,12 @@ function save(topic, values, hasOrderedQueue) {
   if (!grown && !isChanged) throw new Error("Nothing was changed.");
   const configs = { "cleanup.policy": values.cleanup_policy, [TRIMS_FINISHED]: values.trims_finished };
   const kept = retentionText({ ...topic.settings, ...changes, configs });
+  const isSameRetention = kept === retentionText(topic.settings) && !("retention_age_ms" in changes || "retention_size" in changes);
+  const mayRemove = !isSameRetention && kept !== "everything";
   const isCompacted = values.cleanup_policy.includes("compact");
   const content = [
-    isChanged && h("p", {}, `The topic will keep: ${kept}. Other records are removed for good.`),
+    isChanged &&
+      h("p", {}, `The topic will ${isSameRetention ? "still " : ""}keep: ${kept}.`, mayRemove && " Other records are removed for good."),
     !!grown &&
       h("p", {}, `It will have ${plural(grown, "partition")}. New records of a key can then go to another partition than its old ones.`),
     !!grown &&

@@ -8,34 +8,32 @@ import { badge, button, confirmLoss, empty, heading, live, muted, table } from "
 import { shardNames } from "./shards.js";
 
 /** @param {import("./parts.js").Place} place */
-export function transactionsView({ root, rights, signal }) {
+export function transactionsView({ root, query, rights, signal }) {
+  const page = Math.max(1, Math.floor(Number(query.get("page"))) || 1);
   /** @type {ReturnType<typeof live>} */
   const list = live(
     signal,
-    () => get("/v1/transactions", {}, signal),
+    () => get("/v1/transactions", { page }, signal),
     ({ transactions, time_ms }) => {
       if (!transactions.length) return empty("No open transactions", "Nothing holds readers back.");
       return [
-        ...table(
-          transactions.toSorted((a, b) => a.started_ms - b.started_ms),
-          {
-            "Transactional id": (each) => h("strong", {}, each.transactional_id),
-            ...(rights.shards && {
-              State: (each) => each.state,
-              "Waits for": (each) => (each.awaited_shards ? badge(shardNames(each.awaited_shards), "warning") : muted("its producer")),
-            }),
-            "#Open for": (each) => (each.state === "open" ? duration(Math.max(0, time_ms - each.started_ms)) : muted("–")),
-            "#Timeout": (each) => duration(each.timeout_ms),
-            Partitions: (each) =>
-              (each.awaited_shards && muted("unknown")) ||
-              some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) ||
-              muted(each.partition_count ? count(each.partition_count) : "none yet"),
-            Producer: (each) => h("code", {}, each.producer_id),
-            ...(rights.cluster.includes("administer") && {
-              Action: (each) => each.state === "open" && button("Abort", () => abort(each, list.refresh), "danger"),
-            }),
-          },
-        ),
+        ...table(transactions, {
+          "Transactional id": (each) => h("strong", {}, each.transactional_id),
+          ...(rights.shards && {
+            State: (each) => each.state,
+            "Waits for": (each) => (each.awaited_shards ? badge(shardNames(each.awaited_shards), "warning") : muted("its producer")),
+          }),
+          "#Open for": (each) => (each.state === "open" ? duration(Math.max(0, time_ms - each.started_ms)) : muted("–")),
+          "#Timeout": (each) => duration(each.timeout_ms),
+          Partitions: (each) =>
+            (each.awaited_shards && muted("unknown")) ||
+            some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) ||
+            muted(each.partition_count ? count(each.partition_count) : "none yet"),
+          Producer: (each) => h("code", {}, each.producer_id),
+          ...(rights.cluster.includes("administer") && {
+            Action: (each) => each.state === "open" && button("Abort", () => abort(each, list.refresh), "danger"),
+          }),
+        }),
         muted("A transaction is aborted after its timeout."),
         transactions.some((each) => each.awaited_shards) &&
           muted("One that has ended keeps its outcome, and completes when its shards answer."),

@@ -5,6 +5,7 @@ An export is a stream, so neither the node nor the browser holds more than one s
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any
@@ -40,6 +41,8 @@ CSV_HEAD = "\ufeffpartition,offset,time,key,key_encoding,value,value_encoding,he
 BLANK = r'[ \0"\xa0\u3000\ufeff]'
 FORMULA = re.compile(rf"{BLANK}{{0,1000}}+(?:[=+\-@\uff1d\uff0b\uff0d\uff20]|{BLANK})")
 INNER_FORMULA = re.compile(rf"([;\t\r\n])(?={FORMULA.pattern})")
+# A spreadsheet reads this as a number, and computes nothing.
+PLAIN_NUMBER = re.compile(r"-[0-9]{1,400}(\.[0-9]{1,400})?([eE][-+]?[0-9]{1,9})?")
 # One slice of a long text.  It includes the characters that decide whether a formula follows its
 # last separator.  Other threads can run between two slices.
 SLICE = re.compile(rf".{{1,8192}}{BLANK}{{0,1000}}+[^;\t\r\n]?", re.DOTALL)
@@ -184,24 +187,39 @@ def json_lines(topic: str, found: Sequence[Row]) -> bytes:
 def csv_rows(topic: str, found: Sequence[Row]) -> bytes:
     """Return a row for each record.
 
-    Bytes that are not UTF-8 are in base64, and the next cell says so.
+    Binary data is in base64, and a formula is guarded.  The next cell says both.
     """
     rows = []
     for partition, record, decoded in found:
         fields = _fields(topic, partition, record, decoded)
         headers = msgspec.json.encode(fields["headers"]).decode() if record.headers else ""
         leading_cells = f"{partition},{record.offset},{_time(record.timestamp_ms)}".encode()
-        cells = _cells(fields, "key"), _cells(fields, "value"), cell(headers)
+        cells = _cells(fields, "key"), _cells(fields, "value"), _json_cell(headers)
         rows.append(b"%b,%b,%b,%b\r\n" % (leading_cells, *cells))
     return b"".join(rows)
 
 
 def _cells(fields: dict[str, Any], name: str) -> bytes:
+    """Return the cell of a key or a value, and that of its encoding."""
     if f"{name}_schema_id" in fields:
-        return cell(bytes(fields[name]).decode()) + b",json"
-    if name not in fields:
-        return cell(fields[f"{name}_base64"]) + b",base64"
-    return b",null" if fields[name] is None else cell(fields[name]) + b",text"
+        text, encoding = bytes(fields[name]).decode(), b"json"
+    elif name not in fields:
+        text, encoding = fields[f"{name}_base64"], b"base64"
+    elif fields[name] is None:
+        return b",null"
+    elif "\0" in fields[name]:
+        # Small numbers happen to be UTF-8, but a spreadsheet drops their zero bytes.
+        text, encoding = base64.b64encode(fields[name].encode()).decode(), b"base64"
+    else:
+        text, encoding = fields[name], b"text"
+    quoted = cell(text)
+    is_guarded = quoted.count(b"'") > text.count("'")
+    return quoted + (b",guarded " if is_guarded else b",") + encoding
+
+
+def _json_cell(text: str) -> bytes:
+    """Quote a compact JSON list.  With its semicolons as escapes, it needs no guard."""
+    return cell(text.replace(";", r"\u003b"))
 
 
 def cell(text: str) -> bytes:
@@ -209,7 +227,8 @@ def cell(text: str) -> bytes:
 
     The module `csv` would hold the interpreter's lock for a whole large value.
     """
-    needs_apostrophe = FORMULA.match(text) or text.startswith(("\t", "\r", "\n"))
+    is_formula = FORMULA.match(text) and not PLAIN_NUMBER.fullmatch(text)
+    needs_apostrophe = is_formula or text.startswith(("\t", "\r", "\n"))
     parts = [b"\"'" if needs_apostrophe else b'"']
     for found in SLICE.finditer(text):
         part = found[0]

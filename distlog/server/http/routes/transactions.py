@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 
 from msgspec import UNSET
 
@@ -13,9 +14,10 @@ from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.routing import Call, Route
 
-# The list names the partitions of only this many transactions, because each needs a call of its
-# own.
-DESCRIBED_COUNT_MAX = 20
+# The list names the partitions of only one page of transactions, because each needs a call of its
+# own.  The console's tables have pages of the same size.
+PAGE_SIZE = 50
+CALLS_AT_ONCE = 20
 
 
 class TransactionRoutes:
@@ -26,7 +28,9 @@ class TransactionRoutes:
             Route("DELETE", "/v1/transactions/{transactional_id}", self.abort_transaction, 204),
         ]
 
-    async def list_transactions(self, call: Call) -> schemas.Transactions:
+    async def list_transactions(
+        self, call: Call, query: schemas.TransactionsQuery
+    ) -> schemas.Transactions:
         """List the open transactions that the caller may describe, the oldest first.
 
         An ended transaction stays in the list while it waits for a shard.
@@ -47,9 +51,12 @@ class TransactionRoutes:
             )
             for each in found.transactions
         ]
-        await asyncio.gather(
-            *(self._add_partitions(call, each) for each in transactions[:DESCRIBED_COUNT_MAX])
-        )
+        last_page = math.ceil(len(transactions) / PAGE_SIZE)
+        end = min(query.page, last_page) * PAGE_SIZE
+        described = transactions[end - PAGE_SIZE : end]
+        for first in range(0, len(described), CALLS_AT_ONCE):
+            some = described[first : first + CALLS_AT_ONCE]
+            await asyncio.gather(*(self._add_partitions(call, each) for each in some))
         return schemas.Transactions(now_ms, transactions)
 
     async def abort_transaction(self, call: Call, transactional_id: str) -> None:
