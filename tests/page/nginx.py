@@ -18,6 +18,8 @@ from tests.support.process_cluster import TIMEOUT_S, NodeProcess, free_ports, un
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 PREFIX = "/distlog"
+# While this file is in its directory, nginx acts like a login proxy whose session has ended.
+SESSION_ENDED = "session-ended"
 
 needs_nginx = pytest.mark.skipif(NGINX is None, reason="there is no nginx on the PATH")
 
@@ -32,6 +34,7 @@ def configuration(node: NodeProcess, address: str, pki: Path | None) -> str:
         )
         location = location.replace("\n}", tls.replace("/etc/distlog", str(pki)) + "}")
     location = location.replace("http://127.0.0.1:8405", node.console_url)
+    server += f"if (-f $realpath_root/{SESSION_ENDED}) {{ return 302 /sign-in; }} root .;"
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {kind};" for kind in kinds)
     return (

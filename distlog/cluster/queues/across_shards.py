@@ -225,4 +225,5 @@ def _joined(whole: QueueView, part: QueueView, shard: int) -> QueueView:
         fullness=max(whole.fullness, part.fullness),
         delay_fullness=max(whole.delay_fullness, part.delay_fullness),
         problem=whole.problem or problem,
+        letter_ranges=[*whole.letter_ranges, *part.letter_ranges],
     )

@@ -5,6 +5,7 @@ Each record is appended again, with a header that marks it for its own queue onl
 `StoredQueue.dead_letters` has the remaining range of dead letters in each partition.
 One command appends records and shortens that range, or does neither.
 So a redrive can stop anywhere, and two redrives can run at once.
+One letter can also go back by itself, corrected or not.  A later redrive then passes over it.
 
 A dead letter is on the shard of its job.  Shard 0's leader has that shard take the step, and checks
 the caller's rights for it.
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from itertools import groupby
 
 from distlog.base.shard_roles import data_shards_in
@@ -28,9 +29,11 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
+from distlog.errors import InvalidRequest
 from distlog.records.block import Block
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
+from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.state.commands import RedriveDeadLetters
 from distlog.state.metadata.queue_metadata import shards_of, topics_of
 from distlog.state.moves.queue_cutover import check_complete, check_stayed
@@ -74,6 +77,27 @@ class StepRequest:
     checked_topics: list[str]
 
 
+@dataclass(frozen=True, slots=True)
+class Correction:
+    """The content with which a job runs again."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: tuple[tuple[str, bytes | None], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LetterRequest:
+    """Asks for one dead letter to go back.  The caller has checked the rights on both topics."""
+
+    queue: str
+    topic: str
+    partition: int
+    offset: int
+    job_topic: str
+    correction: Correction | None
+
+
 class _UncheckedTopic(Exception):
     """A step would write to a topic that shard 0 has not checked."""
 
@@ -82,6 +106,7 @@ class _UncheckedTopic(Exception):
 FIND_ENDS = Method("FindDeadLetters", str, dict[int, int])
 # Returns the step, and "".  Or does nothing, and returns a topic to check first.
 TAKE_STEP = Method("RedriveStep", StepRequest, tuple[RedriveStep, str])
+SEND_LETTER = Method("RedriveLetter", LetterRequest, type(None))
 
 
 class Redrive:
@@ -102,6 +127,7 @@ class Redrive:
         self._shards = shards
         shards.links.serve(FIND_ENDS, self._serve_ends)
         shards.links.serve(TAKE_STEP, self._serve_step)
+        shards.links.serve(SEND_LETTER, self._serve_letter)
 
     async def step(
         self, name: str, ends: Mapping[int, int], rights: Rights, *, skips: bool = False
@@ -132,6 +158,68 @@ class Redrive:
         if skips or not step.refusal:
             step.ends |= later
         return step
+
+    async def send_letter(self, request: LetterRequest) -> None:
+        """Send one dead letter back.
+
+        Raises InvalidRequest if it cannot go back, and the errors of `step`.
+        """
+        topic = self._attachment.topic(request.topic)
+        if request.partition >= topic.partition_count:
+            raise InvalidRequest("partition", f"{topic.name} has only {topic.partition_count}")
+        source = topic.partitions[request.partition]
+        if isinstance(source, Partition):
+            await self._send_here(request, source)
+        else:
+            await self._shards.links.call(source.shard, SEND_LETTER, request, SHARD_TIMEOUT_S)
+
+    async def _serve_letter(self, _origin: Origin, request: LetterRequest) -> None:
+        await self._shards.catch_up()
+        await self._attachment.replica.reads.wait()
+        name = TopicPartition(request.topic, request.partition)
+        await self._send_here(request, self._attachment.partition(name))
+
+    async def _send_here(self, request: LetterRequest, source: Partition) -> None:
+        name = request.queue
+        letter = await self._read_letter(name, source, request.offset)
+        job = letter
+        if request.correction is not None:
+            job = letter._replace(**asdict(request.correction))
+        origin = self._target(name, job, _facts_of(letter))
+        if not isinstance(origin, Partition):
+            raise InvalidRequest("letter", f"cannot go back: {origin}")
+        topic = origin.topic
+        if topic.name != request.job_topic:
+            raise InvalidRequest("job_topic", "is not the topic that the dead letter came from")
+        target = origin
+        if job.key is not None and job.key != letter.key:
+            home = topic.partitions[partition_of_key(job.key, topic.partition_count)]
+            if not isinstance(home, Partition):
+                problem = f"belongs to shard {home.shard}: write a new job with it instead"
+                raise InvalidRequest("key", problem)
+            target = home
+        await self._execute(
+            RedriveDeadLetters(
+                name,
+                source.partition_id,
+                first=request.offset,
+                end=request.offset + 1,
+                target_id=target.partition_id,
+                block=self._block_of(name, [job]),
+                origin_id=origin.partition_id,
+            )
+        )
+
+    async def _read_letter(self, name: str, source: Partition, offset: int) -> KafkaRecord:
+        """Return a dead letter of a queue.  Raises InvalidRequest."""
+        if source.start_offset <= offset < source.log.next_offset:
+            records = self._coordinator.records
+            chunk = await records.read(source, offset, 1, committed=False, waits=True)
+            self._require_here([source.partition_id])
+            for record in chunk.between(offset, offset + 1):
+                if _facts_of(record).get("group") == name.encode():
+                    return record
+        raise InvalidRequest("letter", f"offset {offset} has no dead letter of this queue")
 
     async def _ends(self, name: str) -> dict[int, int]:
         ends = self._own_ends(name)
@@ -176,7 +264,8 @@ class Redrive:
     async def _step_here(
         self, name: str, ends: Mapping[int, int], rights: Rights, skips: bool
     ) -> RedriveStep:
-        ranges = self._coordinator.queue(name).stored.dead_letters
+        stored = self._coordinator.queue(name).stored
+        ranges = stored.dead_letters
         self._require_here(ends)
         unreached_ends = {
             each: ends[each]
@@ -188,7 +277,8 @@ class Redrive:
             return step
         partition_id = min(step.ends)
         source = self._attachment.state.partition_by_id(partition_id)
-        remaining = ranges[partition_id]
+        # A step ends before the first letter that went back singly.
+        remaining = stored.letter_ranges(partition_id)[0]
         assert source is not None, "a range goes with its partition"
         rights.consume(source.name.topic)
         end = min(remaining.stop, ends[partition_id])
@@ -225,11 +315,7 @@ class Redrive:
         """
         letters = []
         for record in chunk.between(chunk.first, end):
-            facts = {
-                each.removeprefix(DEAD_LETTER_HEADER): fact
-                for each, fact in record.headers
-                if each.startswith(DEAD_LETTER_HEADER)
-            }
+            facts = _facts_of(record)
             if facts.get("group") != name.encode():
                 continue
             target = self._target(name, record, facts)
@@ -281,16 +367,27 @@ class Redrive:
         first = offsets.start
         for target_id, run in groupby(letters, lambda each: each[0].partition_id):
             records = [record for _, record in run]
-            data = b"".join(
-                encode_placed(index, _job_of(name, each)) for index, each in enumerate(records)
-            )
-            block = Block.from_kafka(encode_batch(data, len(records), 0, -1, self._clock.wall_ms()))
+            block = self._block_of(name, records)
             end = records[-1].offset + 1
             commands.append(RedriveDeadLetters(name, source_id, first, end, target_id, block))
             first = end
         if first < offsets.stop:
             commands.append(RedriveDeadLetters(name, source_id, first, offsets.stop))
         return commands
+
+    def _block_of(self, name: str, letters: Sequence[KafkaRecord]) -> Block:
+        data = b"".join(
+            encode_placed(index, _job_of(name, each)) for index, each in enumerate(letters)
+        )
+        return Block.from_kafka(encode_batch(data, len(letters), 0, -1, self._clock.wall_ms()))
+
+
+def _facts_of(letter: KafkaRecord) -> dict[str, bytes | None]:
+    return {
+        header.removeprefix(DEAD_LETTER_HEADER): fact
+        for header, fact in letter.headers
+        if header.startswith(DEAD_LETTER_HEADER)
+    }
 
 
 def _job_of(name: str, letter: KafkaRecord) -> bytes:

@@ -42,8 +42,10 @@ def park(
             positions[partition_id].append(_carried(name, queue.positions[partition_id]))
             state.queues.drop(queue, [partition_id])
         for partition_id in queue.dead_letters.keys() & names.keys():
-            offsets = queue.dead_letters.pop(partition_id)
-            dead_letters[partition_id].append((name, offsets.start, offsets.stop))
+            for offsets in queue.letter_ranges(partition_id):
+                dead_letters[partition_id].append((name, offsets.start, offsets.stop))
+            del queue.dead_letters[partition_id]
+            queue.sent_letters.pop(partition_id, None)
     handovers = []
     parked = []
     for partition in partitions:
@@ -133,4 +135,4 @@ def _put_queues(state: State, handover: Handover) -> None:
         state.queues.put(queue, handover.partition_id, position)
     for name, first, end in handover.dead_letters:
         if name in queues:
-            queues[name].dead_letters[handover.partition_id] = range(first, end)
+            queues[name].add_letter_range(handover.partition_id, range(first, end))

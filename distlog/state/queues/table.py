@@ -33,6 +33,8 @@ POSITION_COUNT_MAX = 100_000
 # The delayed jobs of all queues, which the leader checks.
 # Every checkpoint has the rows of all delayed jobs, and must stay far below `CHECKPOINT_SIZE_MAX`.
 ALL_DELAYED_COUNT_MAX = 5_000_000
+# The dead letters of one queue that went back ahead of older ones.
+SENT_LETTER_COUNT_MAX = 1000
 
 # Partition id, version, cursor, number of dead letters.
 POSITION_HEAD = struct.Struct("<QQQQ")
@@ -139,15 +141,51 @@ class StoredQueue:
     # By partition id of a dead-letter topic: the offsets that hold the queue's dead letters that
     # were not sent back yet.  A range may hold other records, too.  No range is empty.
     dead_letters: dict[int, range] = field(default_factory=dict)
+    # By partition id: the offsets in that range whose letters went back singly.  No set is empty,
+    # and none has the start of its range.
+    sent_letters: dict[int, set[int]] = field(default_factory=dict)
     # The queue's topics, by id.  Shard 0 lists only those that had partitions on data shards
     # when the queue began; its positions name the others.
     starts: dict[int, TopicStart] = field(default_factory=dict)
     # The raft index at which `starts` last gained a topic.
     started_index: int = 0
 
+    def awaits_redrive(self, partition_id: int, offset: int) -> bool:
+        """Tell whether a dead letter at this place has yet to go back."""
+        is_sent = offset in self.sent_letters.get(partition_id, ())
+        return offset in self.dead_letters.get(partition_id, ()) and not is_sent
+
+    def letter_ranges(self, partition_id: int) -> list[range]:
+        """Split a range of dead letters at each sent one.  Only the first part is never empty."""
+        whole = self.dead_letters[partition_id]
+        sent = sorted(self.sent_letters.get(partition_id, ()))
+        starts = [whole.start, *(offset + 1 for offset in sent)]
+        return list(map(range, starts, [*sent, whole.stop]))
+
+    def add_letter_range(self, partition_id: int, part: range) -> None:
+        """Restore the next part that `letter_ranges` has returned."""
+        if earlier := self.dead_letters.get(partition_id):
+            self.sent_letters.setdefault(partition_id, set()).add(earlier.stop)
+            part = range(earlier.start, part.stop)
+        self.dead_letters[partition_id] = part
+
+    def pass_letters(self, partition_id: int, end: int) -> None:
+        """Forget the dead letters before `end`, and the sent ones that follow at once."""
+        sent = self.sent_letters.pop(partition_id, set())
+        while end in sent:
+            end += 1
+        stop = self.dead_letters[partition_id].stop
+        if end >= stop:
+            self.drop_dead_letters([partition_id])
+            return
+        self.dead_letters[partition_id] = range(end, stop)
+        if later := {offset for offset in sent if offset > end}:
+            self.sent_letters[partition_id] = later
+
     def drop_dead_letters(self, partition_ids: Iterable[int]) -> None:
         for partition_id in partition_ids:
             del self.dead_letters[partition_id]
+            self.sent_letters.pop(partition_id, None)
         if not self.dead_letters:
             # The counts may include letters that were trimmed, deleted or skipped.
             for position in self.positions.values():
@@ -219,7 +257,8 @@ class QueueTable:
         for name, queue in self.by_name.items():
             ranges = [
                 DEAD_RANGE.pack(partition_id, offsets.start, offsets.stop)
-                for partition_id, offsets in queue.dead_letters.items()
+                for partition_id in queue.dead_letters
+                for offsets in queue.letter_ranges(partition_id)
             ]
             configs = encode_configs(queue.configs.items())
             queues.append(b"".join((encode_text(name), COUNT.pack(len(ranges)), *ranges, configs)))
@@ -233,12 +272,12 @@ class QueueTable:
         for fields in map(FieldReader, queues):
             name = fields.text()
             (count,) = fields.unpack(COUNT)
-            dead_letters = {}
+            stored = StoredQueue()
             for _ in range(count):
                 partition_id, first, end = fields.unpack(DEAD_RANGE)
-                dead_letters[partition_id] = range(first, end)
-            configs = dict(decode_configs(fields))
-            self.by_name[name] = StoredQueue(configs, dead_letters=dead_letters)
+                stored.add_letter_range(partition_id, range(first, end))
+            stored.configs = dict(decode_configs(fields))
+            self.by_name[name] = stored
         for fields in map(FieldReader, positions):
             queue = self.by_name.get(fields.text())
             if queue is None:

@@ -1816,7 +1816,7 @@ class DescribeGroupRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., partial: _Optional[bool] = ...) -> None: ...
 
 class DescribeGroupResponse(_message.Message):
-    __slots__ = ("group", "state", "protocol", "generation", "members", "partitions", "unavailable_shards")
+    __slots__ = ("group", "state", "protocol", "generation", "members", "partitions", "unavailable_shards", "lost_count")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
@@ -1824,6 +1824,7 @@ class DescribeGroupResponse(_message.Message):
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    LOST_COUNT_FIELD_NUMBER: _ClassVar[int]
     group: str
     state: str
     protocol: str
@@ -1831,7 +1832,8 @@ class DescribeGroupResponse(_message.Message):
     members: _containers.RepeatedCompositeFieldContainer[GroupMember]
     partitions: _containers.RepeatedCompositeFieldContainer[GroupPartition]
     unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., generation: _Optional[int] = ..., members: _Optional[_Iterable[_Union[GroupMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[GroupPartition, _Mapping]]] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
+    lost_count: int
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., generation: _Optional[int] = ..., members: _Optional[_Iterable[_Union[GroupMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[GroupPartition, _Mapping]]] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., lost_count: _Optional[int] = ...) -> None: ...
 
 class GroupMember(_message.Message):
     __slots__ = ("member_id", "client_id", "host", "partitions")
@@ -2194,7 +2196,7 @@ class DescribeQueueRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ...) -> None: ...
 
 class DescribeQueueResponse(_message.Message):
-    __slots__ = ("queue", "configs", "workers", "partitions", "pause_raises_level")
+    __slots__ = ("queue", "configs", "workers", "partitions", "pause_raises_level", "letter_ranges")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -2207,12 +2209,24 @@ class DescribeQueueResponse(_message.Message):
     WORKERS_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     PAUSE_RAISES_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    LETTER_RANGES_FIELD_NUMBER: _ClassVar[int]
     queue: QueueSummary
     configs: _containers.ScalarMap[str, str]
     workers: _containers.RepeatedCompositeFieldContainer[QueueMember]
     partitions: _containers.RepeatedCompositeFieldContainer[QueuePartition]
     pause_raises_level: bool
-    def __init__(self, queue: _Optional[_Union[QueueSummary, _Mapping]] = ..., configs: _Optional[_Mapping[str, str]] = ..., workers: _Optional[_Iterable[_Union[QueueMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[QueuePartition, _Mapping]]] = ..., pause_raises_level: _Optional[bool] = ...) -> None: ...
+    letter_ranges: _containers.RepeatedCompositeFieldContainer[LetterRange]
+    def __init__(self, queue: _Optional[_Union[QueueSummary, _Mapping]] = ..., configs: _Optional[_Mapping[str, str]] = ..., workers: _Optional[_Iterable[_Union[QueueMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[QueuePartition, _Mapping]]] = ..., pause_raises_level: _Optional[bool] = ..., letter_ranges: _Optional[_Iterable[_Union[LetterRange, _Mapping]]] = ...) -> None: ...
+
+class LetterRange(_message.Message):
+    __slots__ = ("partition", "start_offset", "end_offset")
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    START_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    partition: int
+    start_offset: int
+    end_offset: int
+    def __init__(self, partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class QueueMember(_message.Message):
     __slots__ = ("member_id", "client_id", "host", "locked_count")
@@ -2420,7 +2434,7 @@ class DeleteQueueResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class RedriveQueueRequest(_message.Message):
-    __slots__ = ("group", "ends", "skips")
+    __slots__ = ("group", "ends", "skips", "letter")
     class EndsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -2431,10 +2445,26 @@ class RedriveQueueRequest(_message.Message):
     GROUP_FIELD_NUMBER: _ClassVar[int]
     ENDS_FIELD_NUMBER: _ClassVar[int]
     SKIPS_FIELD_NUMBER: _ClassVar[int]
+    LETTER_FIELD_NUMBER: _ClassVar[int]
     group: str
     ends: _containers.ScalarMap[int, int]
     skips: bool
-    def __init__(self, group: _Optional[str] = ..., ends: _Optional[_Mapping[int, int]] = ..., skips: _Optional[bool] = ...) -> None: ...
+    letter: DeadLetter
+    def __init__(self, group: _Optional[str] = ..., ends: _Optional[_Mapping[int, int]] = ..., skips: _Optional[bool] = ..., letter: _Optional[_Union[DeadLetter, _Mapping]] = ...) -> None: ...
+
+class DeadLetter(_message.Message):
+    __slots__ = ("topic", "partition", "offset", "job_topic", "correction")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    JOB_TOPIC_FIELD_NUMBER: _ClassVar[int]
+    CORRECTION_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    offset: int
+    job_topic: str
+    correction: NewRecord
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., job_topic: _Optional[str] = ..., correction: _Optional[_Union[NewRecord, _Mapping]] = ...) -> None: ...
 
 class RedriveQueueResponse(_message.Message):
     __slots__ = ("ends", "sent_count", "skipped_count", "refusal")

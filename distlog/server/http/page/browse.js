@@ -26,7 +26,12 @@ const AFRESH = { ...NOWHERE, first: null };
 /** @param {Topic} topic @param {import("./parts.js").Place} place */
 export function browse(topic, { query, rights, signal }) {
   if (!rights.topic.includes("consume")) return [needs("consume", "this topic")];
-  const table = new RecordTable({ topic: topic.name, mayWrite: rights.topic.includes("produce") && !isMirror(topic), filters: {} });
+  const table = new RecordTable({
+    topic: topic.name,
+    mayWrite: rights.topic.includes("produce") && !isMirror(topic),
+    isReadOnly: rights.read_only,
+    filters: {},
+  });
   const browsing = { topic, query, signal, table, status: h("div", { class: "stack" }), footer: h("div") };
   const isLive = query.has("live");
   const partition = query.get("partition") ?? (topic.partition_count > 1 ? "" : "0");

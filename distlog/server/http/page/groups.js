@@ -1,9 +1,9 @@
 // Consumer groups: the list, and one group with its members, offsets and lag.
 
-import { get, send, url } from "./api.js";
+import { get, poll, readPage, send, url } from "./api.js";
 import { chart, note, sparkline } from "./chart.js";
 import { h, patch } from "./dom.js";
-import { count, plural, short } from "./format.js";
+import { count, duration, parseTime, plural, short, time, zoneName } from "./format.js";
 import {
   ask,
   badge,
@@ -26,8 +26,15 @@ import { Rates } from "./rates.js";
 import { ifWhole, outageNotice } from "./shards.js";
 
 /** @typedef {import("./api.js").Got<"/v1/groups/{group}">} Group */
+/** @typedef {Group["partitions"][number]} Progress */
 
 const NAMED_MAX = 6;
+// The page finds the lag in time of so many partitions, the most lagging first.  Each needs a read.
+const TIMED_COUNT_MAX = 50;
+const TIMING_PAUSE_MS = 4000;
+// A reset can be confirmed only after this time, so that a double click or key press confirms nothing.
+const READING_MS = 1500;
+const SKIPPED_SIZE = 512;
 export const LAG_NOTE = "A lag leaves out the partitions in which the group has neither a committed offset nor a member.";
 /** The lag of each group since the page has seen it. @type {Map<string, import("./chart.js").Series>} */
 let lags = new Map();
@@ -103,28 +110,137 @@ export function groupView({ root, name, rights, signal }) {
   /** @type {Group | undefined} */
   let group;
   const load = async () => {
+    const isFirst = !group;
     group = await get("/v1/groups/{group}", { group: name, partial: true }, signal);
+    if (isFirst) updateTimes();
     lags.set(name, noteLag(group, group.time_ms));
     return group;
   };
-  const state = live(signal, load, drawGroup);
+  const mayChange = rights.group.includes("administer");
+  const times = new UnreadTimes(signal);
+  /** @type {ReturnType<typeof live>} */
+  const state = live(signal, load, (each) => drawGroup(each, offsetTable(each, times, mayChange, state)));
+  const updateTimes = poll(() => times.update(group?.partitions ?? []).then(state.redraw), signal, TIMING_PAUSE_MS);
   root.append(
     heading(
       name,
       h("a", { href: url("/groups") }, "All groups"),
-      rights.group.includes("administer") && button("Reset offsets", async () => reset(group ?? (await load()), state.refresh)),
-      rights.group.includes("administer") && button("Delete group", async () => remove(group ?? (await load())), "danger"),
+      mayChange && button("Reset offsets", async () => reset(group ?? (await load()), state.refresh)),
+      mayChange && button("Delete group", async () => remove(group ?? (await load())), "danger"),
     ),
     state.element,
   );
 }
 
+/** @param {Progress} progress */
+const nameOf = ({ topic, partition }) => `${topic}:${partition}`;
+/** Return the first offset that the group has yet to read. @param {Progress} progress */
+const firstUnread = ({ high_watermark, lag }) => String(BigInt(high_watermark) - BigInt(lag));
+
+/** Asking for the right leaves no denial in the audit log. @param {string} topic @param {AbortSignal} [signal] */
+const mayConsume = async (topic, signal) => (await get("/v1/rights", { topic }, signal)).topic.includes("consume");
+
+/** Return the record that a group reads next in a partition, if there is one. @param {Progress} progress @param {AbortSignal} [signal] */
+async function nextRecord(progress, signal) {
+  const { topic, partition } = progress;
+  const values = { topic, partition, offset: firstUnread(progress), limit: 1, size_max: SKIPPED_SIZE };
+  return (await readPage(values, signal)).records.at(0);
+}
+
+/** The time of the oldest unread record of each partition that the user may read. */
+class UnreadTimes {
+  /** @type {Map<string, {offset: string, timeMs: number | undefined}>} */
+  known = new Map();
+  /** @type {Map<string, boolean>} */
+  readable = new Map();
+
+  /** @param {AbortSignal} signal */
+  constructor(signal) {
+    this.signal = signal;
+  }
+
+  /** @param {Progress[]} partitions */
+  async update(partitions) {
+    const lagging = partitions.filter((each) => each.lag > 0).sort((a, b) => b.lag - a.lag);
+    const known = new Map();
+    for (const progress of lagging.slice(0, TIMED_COUNT_MAX)) {
+      const old = this.known.get(nameOf(progress));
+      // A failed read leaves the time unknown until the next round.
+      const found = old?.offset === firstUnread(progress) && old.timeMs ? old : await this.read(progress).catch(() => null);
+      if (found) known.set(nameOf(progress), found);
+    }
+    this.known = known;
+  }
+
+  /** @param {Progress} progress */
+  async read(progress) {
+    const { topic } = progress;
+    if (!this.readable.has(topic)) this.readable.set(topic, await mayConsume(topic, this.signal));
+    if (!this.readable.get(topic)) return null;
+    return { offset: firstUnread(progress), timeMs: (await nextRecord(progress, this.signal))?.timestamp_ms };
+  }
+
+  /** @param {Progress} progress @param {number} nowMs */
+  cell(progress, nowMs) {
+    const timeMs = progress.lag > 0 && this.known.get(nameOf(progress))?.timeMs;
+    return timeMs && timeMs > 0 ? h("span", { title: time(timeMs) }, duration(Math.max(0, nowMs - timeMs))) : muted("–");
+  }
+}
+
+/** @param {Group} group @param {UnreadTimes} times @param {boolean} mayChange @param {ReturnType<typeof live>} state */
+function offsetTable(group, times, mayChange, { refresh, redraw }) {
+  const actions = (/** @type {Progress} */ each) =>
+    h(
+      "div",
+      { class: "job-buttons" },
+      each.lag > 0 && button("Skip…", () => skip(group, each, refresh)),
+      button("Reset…", () => reset(group, refresh, each)),
+    );
+  return table(
+    group.partitions,
+    {
+      Topic: (each) => topicLink(each.topic),
+      "#Partition": (each) => each.partition,
+      "#Committed": ({ topic, partition, offset }) =>
+        offset == null
+          ? muted("none")
+          : h("a", { href: url("/topics/{topic}", { topic, partition, offset: offset[0] === "-" ? null : offset }) }, count(offset)),
+      "#End": (each) => count(each.high_watermark),
+      "#Lag": (each) => count(each.lag),
+      "#Lag in time": (each) => times.cell(each, group.time_ms),
+      Member: (each) => (each.member_id ? h("code", { class: "job-key", title: each.member_id }, each.member_id) : muted("–")),
+      ...(mayChange && { Actions: actions }),
+    },
+    "page",
+    { redraw, by: { Topic: (each) => each.topic, Lag: (each) => each.lag } },
+  );
+}
+
 /** @param {Group} group */
-function drawGroup(group) {
-  const { name, state, protocol, lag, members, partitions, omitted } = group;
+function lossNotice({ lost_count, partitions }) {
+  const gaps = partitions.flatMap((each) =>
+    each.offset != null && BigInt(each.offset) < BigInt(each.start_offset)
+      ? `${nameOf(each)} from offset ${count(each.offset)} to ${count(BigInt(each.start_offset) - 1n)}`
+      : [],
+  );
+  // The element is always there, so that the links behind it keep their focus.
+  return h(
+    "div",
+    { class: "notice error", hidden: !lost_count },
+    lost_count > 0 && [
+      h("strong", {}, `The group has lost ${plural(lost_count, "record")}.`),
+      h("p", {}, "They were deleted before it read them", gaps.length ? `: ${some(gaps)}.` : ", and it has moved on since."),
+    ],
+  );
+}
+
+/** @param {Group} group @param {ReturnType<typeof table>} offsets */
+function drawGroup(group, offsets) {
+  const { name, state, protocol, lag, members, omitted } = group;
   return [
     stats({ State: stateBadge(state), Members: count(members.length), Lag: ifWhole(group, count(lag)), Protocol: protocol || "–" }),
     outageNotice([group], "The offsets below are only those of the other shards."),
+    lossNotice(group),
     omissionNotice(omitted),
     chart("Lag", { Records: lags.get(name) ?? [] }, short),
     section(
@@ -142,20 +258,7 @@ function drawGroup(group) {
             "members",
           ),
     ),
-    section(
-      "Offsets",
-      table(partitions, {
-        Topic: (each) => topicLink(each.topic),
-        "#Partition": (each) => each.partition,
-        "#Committed": ({ topic, partition, offset }) =>
-          offset == null
-            ? muted("none")
-            : h("a", { href: url("/topics/{topic}", { topic, partition, offset: offset[0] === "-" ? null : offset }) }, count(offset)),
-        "#End": (each) => count(each.high_watermark),
-        "#Lag": (each) => count(each.lag),
-        Member: (each) => (each.member_id ? h("code", {}, each.member_id) : muted("–")),
-      }),
-    ),
+    section("Offsets", offsets),
   ];
 }
 
@@ -192,11 +295,52 @@ function remove({ name, members, partitions, lag, unavailable_shards }) {
   });
 }
 
-/** The first submission only shows what would change, and the second one changes it. @param {Group} group @param {() => void} refresh */
-function reset({ name, partitions, members }, refresh) {
-  const topics = [...new Set(partitions.map((each) => each.topic))];
+/** @param {Group} group */
+const memberNotice = ({ members }) =>
+  members.length > 0 && h("div", { class: "notice warning" }, `Stop the group's ${plural(members.length, "member")} first.`);
+
+/** @param {string} group @param {object} request */
+const sendReset = async (group, request) => (await send("post", "/v1/groups/{group}/reset", { group }, request)).resets;
+
+/** Move a group past the record that it reads next in one partition. @param {Group} group @param {Progress} progress @param {() => void} refresh */
+async function skip(group, progress, refresh) {
+  const { topic, partition } = progress;
+  const record = await mayConsume(topic)
+    .then((may) => (may ? nextRecord(progress) : null))
+    .catch(() => null);
+  const offset = record?.offset ?? firstUnread(progress);
+  const link = h("a", { href: url("/topics/{topic}", { topic, partition, offset, open: 1 }) }, `offset ${count(offset)}`);
+  const content = [
+    memberNotice(group),
+    h("p", {}, `${group.name} will never read the record at `, link, ` of ${nameOf(progress)}. It stays in the topic.`),
+    !!record?.value?.text && h("div", { class: "preview" }, h("pre", { tabindex: 0 }, record.value.text)),
+  ];
+  const submit = async () => {
+    const request = { to: "offset", topic, partitions: [partition], offset: String(BigInt(offset) + 1n) };
+    const [{ old_offset }] = await sendReset(group.name, { ...request, dry_run: true });
+    if (old_offset !== progress.offset) throw new Error("The group has moved meanwhile, so nothing was skipped. Look at it again.");
+    await sendReset(group.name, request);
+    refresh();
+    return `Skipped offset ${count(offset)} of ${nameOf(progress)}.`;
+  };
+  ask("Skip one record?", content, "Skip record", submit, "danger");
+}
+
+/**
+ * The first submission only shows what would change, and the second one changes it.
+ * @param {Group} group @param {() => void} refresh @param {Progress} [only] the partition to begin with
+ */
+function reset(group, refresh, only) {
+  const topics = [...new Set(group.partitions.map((each) => each.topic))];
+  /** @type {[string, string][]} */
+  const topicChoices = topics.map((each) => [each, each]);
+  const topic = select("topic", [["", "All topics of the group"], ...topicChoices], only?.topic ?? "");
+  const partition = field(
+    "Partition",
+    h("input", { name: "partition", type: "number", min: 0, placeholder: "all", value: only?.partition }),
+  );
   const offset = field("Offset", h("input", { name: "offset", inputmode: "numeric", pattern: "[0-9]+" }));
-  const time = field("Time", h("input", { name: "time", type: "datetime-local", step: 1 }), "In your time zone.");
+  const moment = field("Time", h("input", { name: "time", type: "datetime-local", step: 1 }), `In ${zoneName()}.`);
   const to = select(
     "to",
     [
@@ -208,54 +352,51 @@ function reset({ name, partitions, members }, refresh) {
     "earliest",
   );
   const preview = h("div", { class: "stack preview", role: "status" });
-  const onchange = () => {
-    [offset.hidden, time.hidden] = [to.value !== "offset", to.value !== "time"];
+  const controls = h("div", { class: "stack" }, field("Topic", topic), partition, field("Continue at", to), offset, moment);
+  let editCount = 0;
+  const onEdit = () => {
+    editCount++;
+    partition.hidden = !topic.value;
+    offset.hidden = to.value !== "offset";
+    moment.hidden = to.value !== "time";
+    patch(preview);
   };
-  to.onchange = onchange;
-  onchange();
-  const content = [
-    members.length > 0 && h("div", { class: "notice warning" }, `Stop the group's ${plural(members.length, "member")} first.`),
-    field(
-      "Topic",
-      select("topic", [["", "All topics of the group"], ...topics.map((each) => /** @type {[string, string]} */ ([each, each]))], ""),
-    ),
-    field("Continue at", to),
-    offset,
-    time,
-    preview,
-  ];
-  let previewed = "";
-  ask(
-    `Reset ${name}`,
-    content,
-    "Reset",
-    async (values) => {
-      if (values[values.to] === "") throw new Error(`Give the ${values.to}.`);
-      const place =
-        values.to === "time" ? { time_ms: new Date(values.time).getTime() } : values.to === "offset" ? { offset: values.offset } : {};
-      const dry_run = previewed !== JSON.stringify(values);
-      const { resets } = await send(
-        "post",
-        "/v1/groups/{group}/reset",
-        { group: name },
-        { to: values.to, topic: values.topic, ...place, dry_run },
-      );
-      if (!dry_run) {
-        refresh();
-        return `Reset ${plural(resets.length, "partition")}.`;
-      }
-      previewed = JSON.stringify(values);
-      const moves = resets.map(
-        (each) =>
-          `${each.topic}:${each.partition}  ${each.old_offset == null ? "none" : count(each.old_offset)} → ${count(each.new_offset)}`,
-      );
-      patch(
-        preview,
-        h("pre", { tabindex: 0 }, moves.join("\n")),
-        h("strong", {}, "The group will repeat or skip these records. Press Reset again to confirm."),
-      );
-      return null;
-    },
-    "danger",
+  controls.oninput = onEdit;
+  onEdit();
+  const submit = async (/** @type {Record<string, string>} */ values) => {
+    if (values[values.to] === "") throw new Error(`Give the ${values.to}.`);
+    const request = {
+      to: values.to,
+      topic: values.topic,
+      partitions: values.topic && values.partition ? [Number(values.partition)] : [],
+      time_ms: values.to === "time" ? parseTime(values.time) : undefined,
+      offset: values.to === "offset" ? values.offset : undefined,
+      dry_run: !preview.hasChildNodes(),
+    };
+    const editCountBefore = editCount;
+    const resets = await sendReset(group.name, request);
+    if (!request.dry_run) {
+      refresh();
+      return `Reset ${plural(resets.length, "partition")}.`;
+    }
+    if (editCount === editCountBefore) showPreview(preview, resets);
+    return null;
+  };
+  ask(`Reset ${group.name}`, [memberNotice(group), controls, preview], "Reset", submit, "danger");
+}
+
+/** @param {HTMLElement} preview @param {Awaited<ReturnType<typeof sendReset>>} resets */
+function showPreview(preview, resets) {
+  const moves = resets.map(
+    (each) => `${each.topic}:${each.partition}  ${each.old_offset == null ? "none" : count(each.old_offset)} → ${count(each.new_offset)}`,
   );
+  patch(
+    preview,
+    h("pre", { tabindex: 0 }, moves.join("\n")),
+    h("strong", {}, "The group will repeat or skip these records. Press Reset again to confirm."),
+  );
+  // A form whose button is disabled also ignores the key Enter.
+  const confirmation = preview.closest("form")?.querySelector("button.danger");
+  confirmation?.toggleAttribute("disabled", true);
+  setTimeout(() => confirmation?.toggleAttribute("disabled", false), READING_MS);
 }

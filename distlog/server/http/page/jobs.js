@@ -4,7 +4,8 @@ import { Failure, get, readMerged, url } from "./api.js";
 import { h, harmless } from "./dom.js";
 import { bytesOf, count, duration, hex, time } from "./format.js";
 import { cancelJob, retryJob } from "./job_actions.js";
-import { badge, button, muted, needs, pager, problem, section, table, withQuery } from "./parts.js";
+import { badge, button, muted, needs, pager, problem, section, table, toast, withQuery } from "./parts.js";
+import { LETTER_HEADER, letterFact, sendAgain } from "./writing.js";
 
 /** @typedef {import("./api.js").Got<"/v1/queues/{group}">} Queue */
 /** @typedef {import("./api.js").Got<"/v1/queues/{group}/jobs">} JobPage */
@@ -12,9 +13,10 @@ import { badge, button, muted, needs, pager, problem, section, table, withQuery 
 /** @typedef {import("./format.js").LogRecord} LogRecord */
 
 export const DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name";
-const LETTER_HEADER = "__dlq.errors.";
 const JOB_COUNT = 20;
 const LETTER_COUNT = 10;
+// The search passes over the letters that were sent back, in at most so many requests.
+const LETTER_STEP_COUNT_MAX = 10;
 // Enough for the longest reason.
 const LETTER_SIZE = 16 * 1024;
 /** @type {Record<string, "accent" | "warning" | "error">} */
@@ -33,22 +35,36 @@ export function jobLoader(name, cursor, signal) {
   };
 }
 
-/** A search for the letters is costly, so it runs only when their number has changed. @param {AbortSignal} signal */
+/** A search for the letters is costly, so it runs only when their places have changed. @param {AbortSignal} signal */
 function letterLoader(signal) {
   let loaded = { stamp: "", records: /** @type {LogRecord[]} */ ([]) };
-  return untilDenied(async ({ name, configs, dead_count }) => {
-    const topic = configs[DEAD_LETTER_TOPIC];
-    if (!topic || !dead_count) return [];
-    const stamp = `${topic} ${dead_count}`;
-    if (stamp !== loaded.stamp) {
-      // Older letters have been sent back.
-      const limit = Math.min(dead_count, LETTER_COUNT);
-      const own = { header: `${LETTER_HEADER}group`, header_value: name };
-      const { records } = await readMerged({ topic, order: "newest", limit, size_max: LETTER_SIZE, ...own }, signal);
-      loaded = { stamp, records };
-    }
+  return untilDenied(async (queue) => {
+    if (!queue.dead_letter_topic || !queue.dead_count) return [];
+    const stamp = JSON.stringify([queue.dead_letter_topic, queue.dead_count, queue.letter_ranges]);
+    if (stamp !== loaded.stamp) loaded = { stamp, records: await findLetters(queue, signal) };
     return loaded.records;
   });
+}
+
+/** Return the newest letters that were not sent back. @param {Queue} queue @param {AbortSignal} signal */
+async function findLetters({ name, dead_letter_topic, dead_count, letter_ranges }, signal) {
+  const wantedCount = Math.min(dead_count, LETTER_COUNT);
+  const values = { topic: dead_letter_topic, order: "newest", size_max: LETTER_SIZE, header: `${LETTER_HEADER}group`, header_value: name };
+  // A leader of an older version names no ranges.
+  const isWaiting = (/** @type {LogRecord} */ { partition, offset }) =>
+    !letter_ranges.length ||
+    letter_ranges.some(
+      (each) => each.partition === partition && BigInt(each.start_offset) <= BigInt(offset) && BigInt(offset) < BigInt(each.end_offset),
+    );
+  const letters = [];
+  let cursor = "";
+  for (let step = 0; step < LETTER_STEP_COUNT_MAX && letters.length < wantedCount; step++) {
+    const page = await readMerged({ ...values, cursor, limit: step ? LETTER_COUNT : wantedCount }, signal);
+    letters.push(...page.records.filter(isWaiting));
+    if (!page.remaining_count) break;
+    cursor = page.cursor;
+  }
+  return letters.slice(0, wantedCount);
 }
 
 /**
@@ -118,14 +134,20 @@ function jobButtons(job, nowMs, { name, configs }, refresh) {
   );
 }
 
-/** @param {LogRecord[] | Error} letters @param {Queue} queue */
-export function letterSection(letters, queue) {
+/** @param {LogRecord[] | Error} letters @param {Queue} queue @param {boolean} maySend */
+export function letterSection(letters, queue, maySend) {
   const topic = queue.configs[DEAD_LETTER_TOPIC];
   const title = "Latest dead letters";
   if (letters instanceof Error) return section(title, isDenial(letters) ? needs("consume", `the topic ${topic}`) : problem(letters));
   if (!letters.length) return section(title, muted(queue.dead_count ? `None is among the newest records of ${topic}.` : "There are none."));
-  /** @param {LogRecord} letter @param {string} name */
-  const fact = (letter, name) => letter.headers.findLast((each) => each.name === LETTER_HEADER + name)?.value?.text ?? "";
+  const send = (/** @type {LogRecord} */ { partition, offset }) =>
+    sendAgain({ topic, partition, offset }).catch((error) => toast(error.message));
+  const actions = (/** @type {LogRecord} */ letter) =>
+    h(
+      "div",
+      { class: "job-buttons" },
+      button("Send back…", () => send(letter)),
+    );
   return section(
     title,
     table(
@@ -133,8 +155,9 @@ export function letterSection(letters, queue) {
       {
         Letter: (letter) => recordLink(topic, letter.partition, letter.offset),
         Time: (letter) => muted(time(letter.timestamp_ms)),
-        "#Attempts": (letter) => fact(letter, "delivery.count"),
-        Reason: (letter) => errorText(fact(letter, "message")),
+        "#Attempts": (letter) => letterFact(letter, "delivery.count"),
+        Reason: (letter) => errorText(letterFact(letter, "message")),
+        ...(maySend && { Actions: actions }),
       },
       "letters",
     ),

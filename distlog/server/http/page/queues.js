@@ -103,7 +103,7 @@ export function queueView({ root, name, query, rights, signal }) {
       return [
         h("div", { class: "stack" }, notices(queue), totals(queue)),
         jobSection(jobs, cursor, queue, refresh),
-        !!queue.configs[DEAD_LETTER_TOPIC] && letterSection(letters, queue),
+        !!queue.configs[DEAD_LETTER_TOPIC] && letterSection(letters, queue, rights.group.includes("administer")),
         ...details(queue),
       ];
     },

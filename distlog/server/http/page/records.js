@@ -5,11 +5,11 @@ import { escaped, h, patch } from "./dom.js";
 import { bytesOf, count, hex, hexDump, indentedJson, size, time } from "./format.js";
 import { matchesIn } from "./marks.js";
 import { ask, badge, button, copy, download, field, frame, muted, problem, select, tabs, toast, withQuery } from "./parts.js";
-import { sendAgain } from "./writing.js";
+import { isLetter, sendAgain, sendElsewhere } from "./writing.js";
 
 /** @typedef {import("./format.js").LogRecord} LogRecord */
 /** @typedef {import("./format.js").Data} Data */
-/** @typedef {{topic: string, mayWrite: boolean, filters: import("./marks.js").Filters}} Viewing */
+/** @typedef {{topic: string, mayWrite: boolean, isReadOnly: boolean, filters: import("./marks.js").Filters}} Viewing */
 /** @typedef {(text: string, isHex: boolean) => import("./marks.js").Span[]} Finder */
 
 // Bytes of each key and value that a row loads, and that an open row loads.
@@ -157,8 +157,9 @@ function headerList(viewing, headers) {
 }
 
 /** Everything about one record. @param {Viewing} viewing @param {LogRecord} record */
-export function recordDetail(viewing, { key, value, headers, partition, offset, timestamp_ms }) {
-  const { topic, mayWrite } = viewing;
+export function recordDetail(viewing, record) {
+  const { key, value, headers, partition, offset, timestamp_ms } = record;
+  const { topic, mayWrite, isReadOnly } = viewing;
   const place = { topic, partition, offset };
   const link = url("/topics/{topic}", { ...place, open: 1 });
   // The user gets what the page shows.
@@ -186,7 +187,9 @@ export function recordDetail(viewing, { key, value, headers, partition, offset, 
       action("Copy link", () => copy(location.origin + link).then(() => "Copied the link.")),
       action("Copy record", async () => copy(await readLine()).then(() => "Copied as a line of JSON.")),
       downloadLink("Download record", { ...wanted, part: "all" }, "button"),
-      mayWrite && action("Edit and send again", () => sendAgain(place)),
+      // A dead letter goes back with rights on its queue and on another topic, which the node checks.
+      (isLetter(record) ? !isReadOnly : mayWrite) && action("Edit and send again", () => sendAgain(place)),
+      !isReadOnly && action("Send to another topic…", () => sendElsewhere(place)),
     ),
   );
 }

@@ -30,7 +30,7 @@ export function searchView({ root, query, rights, signal }) {
   const filters = Object.fromEntries(FILTERS.map((name) => [name, query.get(name)]));
   filters.decode = query.has("raw") ? null : "true";
   filters.as_shown = "true";
-  const viewing = { topic, filters, mayWrite: rights.topic.includes("produce") };
+  const viewing = { topic, filters, mayWrite: rights.topic.includes("produce"), isReadOnly: rights.read_only };
   listing.then((topics) => {
     if (topics.some((each) => each.name === topic && isMirror(each))) viewing.mayWrite = false;
   });

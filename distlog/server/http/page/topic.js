@@ -192,12 +192,26 @@ function save(topic, values, hasOrderedQueue) {
   });
 }
 
+/** Say which queues lose jobs or dead letters with the records of a topic. @param {string} topic */
+async function queueLosses(topic) {
+  const listed = await get("/v1/queues", { partial: true }).catch(() => null);
+  const losses = (listed?.queues ?? []).flatMap((queue) => {
+    const jobs = plural(queue.waiting_count + queue.locked_count + queue.delayed_count, "unfinished job");
+    const others = queue.topics.length > 1 ? " in all its topics" : "";
+    if (queue.topics.includes(topic)) return `The queue ${queue.name} reads this topic, and has ${jobs}${others}.`;
+    const letters = plural(queue.dead_count, "dead letter");
+    return queue.dead_letter_topic === topic ? `The queue ${queue.name} keeps its dead letters here, and has ${letters}.` : [];
+  });
+  if (!listed || listed.unavailable_queues) losses.push("Some queues could not be checked, and may lose jobs.");
+  return losses.map((each) => h("strong", {}, each));
+}
+
 /** @param {Topic} topic */
-function remove({ name, topic_id, size: bytes, unavailable_shards }) {
+async function remove({ name, topic_id, size: bytes, unavailable_shards }) {
   const loss = `This removes ${unavailable_shards ? "an unknown amount" : size(bytes)} of records, and the offsets of all groups in this topic. It cannot be undone.`;
   confirmLoss(
     `Delete ${name}?`,
-    [loss],
+    [loss, ...(await queueLosses(name))],
     "Delete",
     async () => {
       await send("delete", "/v1/topics/{topic}", { topic: name, topic_id });
@@ -209,13 +223,14 @@ function remove({ name, topic_id, size: bytes, unavailable_shards }) {
 }
 
 /** @param {Topic} topic */
-function clear({ name, topic_id, size: bytes, record_count, partitions, unavailable_shards }) {
+async function clear({ name, topic_id, size: bytes, record_count, partitions, unavailable_shards }) {
   if (unavailable_shards) return toast("The topic can be emptied once all its shards answer.");
   const held = partitions.reduce((sum, each) => sum + each.held_count, 0);
   const losses = [
     `This removes all records: now up to ${count(record_count - held)}, with ${size(bytes)}. It cannot be undone.`,
     "Groups and queues never get those that they have not read yet. The topic keeps its settings, and its offsets go on counting.",
     held > 0 && `An open transaction holds back ${plural(held, "record")}, which the topic keeps.`,
+    ...(await queueLosses(name)),
   ];
   confirmLoss(
     `Empty ${name}?`,

@@ -1,4 +1,4 @@
-// The dialog that writes a record: a new one, or an edited copy.
+// The dialog that writes a record: a new one, an edited copy, or a dead letter that goes back.
 
 import { get, readWhole, send, url } from "./api.js";
 import { h, patch } from "./dom.js";
@@ -8,8 +8,13 @@ import { ask, field, go, select } from "./parts.js";
 /** @typedef {import("./browse.js").Topic} Topic */
 /** @typedef {{text?: string, base64?: string} | null} Bytes */
 /** @typedef {import("./format.js").Data} Data */
+/** @typedef {import("./format.js").LogRecord} LogRecord */
+/** @typedef {{topic: string, partition: number, offset: string}} RecordPlace */
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}/schemas">["value"][number]} Schema */
 
+export const LETTER_HEADER = "__dlq.errors.";
+// Marks a job that was sent back.  All other queues pass over it.
+const ONLY_FOR = "distlog-queue";
 // A control lays out its whole text at every key press.  Many line breaks or changes of script freeze the browser.
 const UNUSUAL = /[^ -~]/u;
 const UNUSUAL_COUNT_MAX = 20_000;
@@ -29,9 +34,37 @@ export const allPartitions = ({ partitions, unavailable_partitions = [] }) =>
 /** @param {Data | null} data @returns {Bytes} */
 const stored = (data) => data && (data.base64 != null ? { base64: data.base64 } : { text: data.text });
 
-/** @param {{topic: string, partition: number, offset: string}} place */
+/** Return what a dead letter says about its job, or "". @param {LogRecord} letter @param {string} name */
+export const letterFact = (letter, name) => letter.headers.findLast((each) => each.name === LETTER_HEADER + name)?.value?.text ?? "";
+/** @param {LogRecord} record */
+export const isLetter = (record) => !!(letterFact(record, "group") && letterFact(record, "topic"));
+
+/** Return a record without the headers that queues have added. @param {LogRecord} record */
+const unmarked = (record) => ({
+  ...record,
+  headers: record.headers.filter(({ name }) => !name.startsWith(LETTER_HEADER) && name !== ONLY_FOR),
+});
+
+/** Open the dialog for a copy of a record.  A dead letter goes back to the topic of its job. @param {RecordPlace} place */
 export async function sendAgain(place) {
-  await write(place.topic, await readWhole(place));
+  const record = await readWhole(place);
+  await (isLetter(record) ? sendBack(place, record) : write(place.topic, record, record.partition));
+}
+
+/** Ask for a topic, and then open the dialog for a copy there. @param {RecordPlace} place */
+export async function sendElsewhere(place) {
+  const [record, { topics }] = await Promise.all([readWhole(place), get("/v1/topics", { partial: true })]);
+  const names = h(
+    "datalist",
+    { id: "target-names" },
+    topics.map((each) => h("option", { value: each.name })),
+  );
+  const input = h("input", { name: "topic", required: true, autocomplete: "off", list: names.id });
+  const hint = isLetter(record) ? "The dead letter stays, and a redrive still sends it back." : "You can edit the copy next.";
+  ask("Send to another topic", [field("Topic", input, hint), names], "Continue", async ({ topic }) => {
+    await write(topic, unmarked(record));
+    return "";
+  });
 }
 
 /** @param {string} text */
@@ -123,44 +156,77 @@ function headersEditor(old) {
   const text = lines.join("\n");
   const [shown, hint] = isEditable(text) ? [text, "One in each line. A line that you edit is sent as text."] : ["", TOO_LONG];
   control.value = shown;
-  const parse = (/** @type {string} */ line) =>
-    lines.includes(line) ? [old[lines.indexOf(line)]] : pairs(line, ":").map(([name, value]) => ({ name, value: { text: value } }));
+  const parse = (/** @type {string} */ line) => {
+    if (lines.includes(line)) return [old[lines.indexOf(line)]];
+    if (line.trim() && !line.includes(":")) throw new Error("Write each header as `name: value`, with a colon.");
+    return pairs(line, ":").map(([name, value]) => ({ name, value: { text: value } }));
+  };
   const read = () => (control.value === shown ? old : control.value.split("\n").flatMap(parse));
   return { element: field("Headers", control, hint), read };
 }
 
 /**
- * Open the dialog for a new record, or for a copy of an old one.
- * @param {string} name of the topic @param {import("./format.js").LogRecord} [old]
+ * Return the controls for a record of a topic, and a function that reads them.
+ * @param {string} topic @param {LogRecord} [old]
  */
-export async function write(name, old) {
-  const [topic, schemas] = await Promise.all([
-    get("/v1/topics/{topic}", { topic: name, partial: true }),
-    get("/v1/topics/{topic}/schemas", { topic: name }),
-  ]);
-  const key = schemaEditor(h("input", { name: "key", placeholder: !old?.key && "none" }), "Key", old?.key ?? null, schemas.key);
-  const value = schemaEditor(h("textarea", { name: "value", rows: 7, autofocus: true }), "Value", old?.value ?? null, schemas.value);
+async function recordEditor(topic, old) {
+  const schemas = await get("/v1/topics/{topic}/schemas", { topic });
+  const keyControl = h("input", { name: "key", placeholder: !old?.key && "none" });
+  const key = schemaEditor(keyControl, "Key", old?.key ?? null, schemas.key);
+  const valueControl = h("textarea", { name: "value", rows: 7, autofocus: true });
+  const value = schemaEditor(valueControl, "Value", old?.value ?? null, schemas.value);
   const headers = headersEditor((old?.headers ?? []).map((each) => ({ name: each.name, value: stored(each.value) })));
   const tombstone = h("input", { type: "checkbox", name: "tombstone", checked: old?.value === null });
-  const content = [
-    key.element,
-    value.element,
-    h("label", { class: "check" }, tombstone, "Write a tombstone, which deletes the key"),
-    headers.element,
-    topic.partition_count > 1 &&
-      field("Partition", select("partition", [["", "By the key"], ...partitionChoices(topic)], String(old?.partition ?? ""))),
-  ];
+  valueControl.oninput = () => {
+    if (valueControl.value) tombstone.checked = false;
+  };
+  const read = () => ({
+    key: keyControl.value || (old?.key && !key.isEdited()) ? key.read() : null,
+    value: tombstone.checked ? null : (value.read() ?? { text: "" }),
+    headers: headers.read(),
+  });
+  const check = h("label", { class: "check" }, tombstone, "Write a tombstone, which deletes the key");
+  return { elements: [key.element, value.element, check, headers.element], key, read };
+}
+
+/** @param {RecordPlace} place @param {LogRecord} letter */
+async function sendBack(place, letter) {
+  const [group, job_topic] = [letterFact(letter, "group"), letterFact(letter, "topic")];
+  const editor = await recordEditor(job_topic, unmarked(letter));
+  const unedited = JSON.stringify(editor.read());
+  const effect = `The queue ${group} runs the job again, as you leave it here. A later redrive skips this letter.`;
+  ask(`Send back to ${job_topic}`, [h("p", {}, effect), ...editor.elements], "Write", async () => {
+    const record = editor.read();
+    const correction = JSON.stringify(record) === unedited ? null : record;
+    await send("post", "/v1/queues/{group}/redrive", { group }, { letter: { ...place, job_topic, correction } });
+    go(url("/queues/{group}", { group }));
+    return `Written to ${job_topic}, for the queue ${group}.`;
+  });
+}
+
+/**
+ * Open the dialog for a new record, or for a copy of an old one.
+ * @param {string} name of the topic @param {LogRecord} [old] @param {number} [oldPartition] for as long as the key is the old one
+ */
+export async function write(name, old, oldPartition) {
+  const [topic, editor] = await Promise.all([get("/v1/topics/{topic}", { topic: name, partial: true }), recordEditor(name, old)]);
+  const initial = String(oldPartition ?? "");
+  const partitions = select("partition", [["", "By the key"], ...partitionChoices(topic)], initial);
+  editor.key.element.oninput = (event) => {
+    // Another schema gives the key other bytes, too.
+    partitions.value = editor.key.isEdited() || event.target instanceof HTMLSelectElement ? "" : initial;
+  };
+  // The user's own choice stays.
+  partitions.onchange = () => {
+    editor.key.element.oninput = null;
+  };
+  const content = [...editor.elements, topic.partition_count > 1 && field("Partition", partitions)];
   // If a response is lost and the user sends the same record again, it is written once.
   let [sent, idempotencyKey] = ["", ""];
   ask(`Write to ${topic.name}`, content, "Write", async (values) => {
     if (sent !== JSON.stringify(values))
       [sent, idempotencyKey] = [JSON.stringify(values), crypto.getRandomValues(new Uint32Array(4)).join("-")];
-    const record = {
-      key: values.key || (old?.key && !key.isEdited()) ? key.read() : null,
-      value: values.tombstone ? null : (value.read() ?? { text: "" }),
-      headers: headers.read(),
-    };
-    const body = { partition: values.partition ? Number(values.partition) : undefined, records: [record] };
+    const body = { partition: values.partition ? Number(values.partition) : undefined, records: [editor.read()] };
     const { partition, offset } = await send("post", "/v1/topics/{topic}/batches", { topic: topic.name }, body, {
       "Idempotency-Key": idempotencyKey,
     });

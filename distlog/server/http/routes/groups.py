@@ -82,6 +82,7 @@ class GroupRoutes:
             protocol=found.protocol,
             generation=found.generation,
             lag=sum(each.lag for each in partitions),
+            lost_count=found.lost_count,
             members=members,
             partitions=partitions,
             omitted=omitted,

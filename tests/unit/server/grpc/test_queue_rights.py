@@ -3,7 +3,7 @@
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.errors import JobLockUnknown, NotAuthorized
+from distlog.errors import InvalidRequest, JobLockUnknown, NotAuthorized
 from distlog.security.policy import Permission
 from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
@@ -53,6 +53,36 @@ async def test_hidden_topics_are_checked():
             assert isinstance(await ask("keeper", redrive), NotAuthorized)
         allow(*rights)
         assert (await ask("keeper", redrive)).sent_count == 1
+
+
+async def test_single_letter_needs_each_right():
+    async with secured(RULES) as server:
+
+        async def ask(subject, request):
+            method = type(request).__name__.removesuffix("Request")
+            return await outcome(server.channel(subject), method, "", request)
+
+        async def send(rights, job_topic="default"):
+            server.node.put_rules([RULES[0], *(Permission("keeper", *each) for each in rights)])
+            letter = log_pb2.DeadLetter(topic="default.dead", job_topic=job_topic)
+            return await ask("keeper", log_pb2.RedriveQueueRequest(group="q", letter=letter))
+
+        await server.node.append(b"secret")
+        await ask("root", log_pb2.CreateTopicRequest(topic="own"))
+        await ask("root", log_pb2.ConfigureQueueRequest(group="q"))
+        taken = await ask("root", log_pb2.TakeJobsRequest(group="q", count_max=1))
+        reject = log_pb2.SettleJobsRequest(
+            group="q", receipts=taken.receipts, action=log_pb2.JOB_ACTION_REJECT
+        )
+        await ask("root", reject)
+        rights = {("group:q", "administer"), ("default.dead", "consume"), ("default", "produce")}
+        for right in rights:
+            assert isinstance(await send(rights - {right}), NotAuthorized)
+        # The right on another topic opens no way into that of the job.
+        others = rights - {("default", "produce")} | {("own", "produce")}
+        assert isinstance(await send(others, "own"), InvalidRequest)
+        assert (await send(rights)).sent_count == 1
+        assert isinstance(await send(rights), InvalidRequest)
 
 
 async def test_jobs_are_listed_only_for_consumers_of_their_topics():

@@ -225,7 +225,7 @@ async def test_downloads_keep_every_byte(cluster: SimulatedCluster) -> None:
     text = (await topic.ask("GET", "/t/export", format="csv", key="=1+1")).decode("utf-8-sig")
     (row,) = csv.DictReader(io.StringIO(text))
     time = "1970-01-01T00:00:01.001Z"
-    assert list(row.values()) == ["0", "1", time, "'=1+1", "text", "", "null", ""]
+    assert list(row.values()) == ["0", "1", time, "'=1+1", "guarded text", "", "null", ""]
 
 
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
