@@ -98,7 +98,7 @@ async def work(client, topic, group, error="no address"):
     async with client.queue(topic, group=group, until_empty=True) as jobs:
         async for job in jobs:
             seen.append(job)
-            await (job.ack() if b"@" in job.value else job.reject(error))
+            await (job.accept() if b"@" in job.value else job.reject(error))
     return seen
 
 
@@ -455,7 +455,7 @@ async def restricted_user_repairs_only_with_the_rights(world):
         await press(dialog, "Write")
         await shows(page, "There are none")
     finally:
-        await client.change_policy(remove=granted, force=True)
+        await client.change_policy(remove=granted, may_open=True, force=True)
     assert [each.value for each in await work(client, "post", "carriers")] == [b"ann@example.org"]
 
 

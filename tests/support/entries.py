@@ -223,6 +223,7 @@ def queue_commands() -> st.SearchStrategy[Command]:
         st.builds(SettleRecords, name, small, small, some(row)),
         st.builds(FoldRecords, name, small, small, small, small, small, st.integers(0, 9)),
         st.builds(WriteDeadLetter, name, small, small, small, small, blocks()),
+        st.builds(RedriveDeadLetters, name, small, small, small, small, blocks(), small),
     )
 
 

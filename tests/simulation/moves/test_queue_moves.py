@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from distlog.cluster.moves import plans
-from distlog.cluster.queues.redrive import Rights
+from distlog.cluster.queues.redrive import Correction, LetterRequest, Rights
 from distlog.errors import InvalidRequest, JobLockLost, ShardUnavailable
 from distlog.state.commands import SettleRecords
 from distlog.state.configs import TAKES_DEAD_LETTERS, TRIMS_FINISHED
@@ -35,6 +35,23 @@ both_ways = pytest.mark.parametrize(("source", "target"), [(0, 1), (1, 0)])
 async def counts(client):
     queue = await client.describe_queue("q")
     return queue.waiting_count, queue.delayed_count, queue.dead_count
+
+
+@both_ways
+@run_by(sharded, 2, node_count=1, replicated_log=EAGER)
+async def test_letter_that_went_back_singly_stays_sent(shards, *, source, target):
+    first = await create(shards, (source,))
+    await put(shards[source], b"a", b"b", b"c")
+    async with client_of(shards[0]) as client, asyncio.timeout(60):
+        await client.queue("jobs", group="q", until_empty=True).run(lambda job: job.reject("no"))
+        _, second, _ = await stored(shards[source], "jobs.dead")
+        request = LetterRequest("q", "jobs.dead", 0, 1, "jobs", Correction(None, b"repaired", ()))
+        await first.redrive.send_letter(request)
+        await moving.move(shards, *BOTH, to=target)
+        with pytest.raises(InvalidRequest, match="already"):
+            await first.redrive.send_letter(request)
+        assert (await client.redrive_queue("q")).sent_count == 2
+        assert await drain(client) == sorted({b"a", b"b", b"c", b"repaired"} - {second})
 
 
 @both_ways

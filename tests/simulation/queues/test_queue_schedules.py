@@ -105,8 +105,10 @@ async def check_records(log, history):
         history.fail(f"lost: {sorted(lost)}")
     if doubled := [job for job, count in dead.items() if count > 1]:
         history.fail(f"two dead letters: {doubled}")
-    left = log.queues.queue("q").stored.dead_letters.get(log.reads.extent(DEAD).partition_id, ())
-    passed = sorted(each.value for each in letters if each.offset not in left)
+    is_left = partial(
+        log.queues.queue("q").stored.awaits_redrive, log.reads.extent(DEAD).partition_id
+    )
+    passed = sorted(each.value for each in letters if not is_left(each.offset))
     back = sorted(value for job, value in values.items() if job not in history.jobs)
     if back != passed:
         history.fail(f"sent back: {back} instead of {passed}")

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from distlog.cluster.queues.outcomes import ACCEPTS, Action, Outcome
-from distlog.cluster.queues.redrive import Rights
+from distlog.cluster.queues.redrive import LetterRequest, Rights
 from distlog.errors import DistlogError
 from distlog.records.kafka import records_of
 from distlog.records.partitions import TopicPartition
@@ -167,14 +167,18 @@ class Worker:
 
 
 async def send_back(cluster):
-    """Take steps of sending dead letters back, at any node.
+    """Take steps of sending dead letters back, or send the newest one, at any node.
 
     They overlap with those of others, and are cut off.
     """
 
     async def step(log):
         ends = (await log.redrive.step("q", {}, ALLOWED)).ends
-        await log.redrive.step("q", ends, ALLOWED)
+        if ends and cluster.random.random() < 0.5:
+            newest = max(ends.values()) - 1
+            await log.redrive.send_letter(LetterRequest("q", DEAD.topic, 0, newest, "jobs", None))
+        else:
+            await log.redrive.step("q", ends, ALLOWED)
 
     while True:
         await asyncio.sleep(cluster.random.choice([0.25, 0.5]))

@@ -39,7 +39,7 @@ def replica_at(level):
 
 
 def fail(replica, offset):
-    version = replica.state.queues.position("q", JOBS).version
+    version = replica.machine.queues.position("q", JOBS).version
     replica.apply(WriteDeadLetter("q", JOBS, version, offset, LETTERS, ONE))
 
 
@@ -70,8 +70,8 @@ def test_waiting_letters_equal_a_set(seed):
             if is_current:
                 waiting.difference_update(covered)
         restored = QueueTable()
-        restored.restore(*replica.state.queues.capture())
-        for table in replica.state.queues, restored:
+        restored.restore(*replica.machine.queues.capture())
+        for table in replica.machine.queues, restored:
             queue = table.by_name["q"]
             offsets = range(JOB_COUNT)
             assert {each for each in offsets if queue.awaits_redrive(LETTERS, each)} == waiting
@@ -81,13 +81,13 @@ def test_waiting_letters_equal_a_set(seed):
 def test_single_letter_waits_for_the_level():
     replica = replica_at(10)
     fail(replica, 0)
-    assert isinstance(replica.state.check(single(0)), UpgradeNeeded)
+    assert isinstance(replica.machine.check(single(0)), UpgradeNeeded)
 
 
 @pytest.mark.parametrize(("level", "is_refused"), [(10, False), (11, True)])
 def test_dead_letter_topic_stays_uncompacted(level, is_refused):
     replica = replica_at(level)
     compact = SetTopicSettings(LETTERS, SettingsChange(configs=((CLEANUP_POLICY, "compact"),)))
-    assert isinstance(replica.state.check(compact), InvalidRequest) == is_refused
+    assert isinstance(replica.machine.check(compact), InvalidRequest) == is_refused
     replica.apply(ConfigureQueue("q", ((DEAD_LETTER_TOPIC, ""),)))
-    assert replica.state.check(compact) is None
+    assert replica.machine.check(compact) is None
