@@ -62,7 +62,7 @@ async def console(url: str, **options) -> AsyncIterator:
             raise
         finally:
             await browser.close()
-    assert faults == []
+    assert faults == [], faults
 
 
 def at_follower(cluster: ProcessCluster, story, **options) -> None:

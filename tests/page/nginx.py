@@ -34,7 +34,7 @@ def configuration(node: NodeProcess, address: str, pki: Path | None) -> str:
         )
         location = location.replace("\n}", tls.replace("/etc/distlog", str(pki)) + "}")
     location = location.replace("http://127.0.0.1:8405", node.console_url)
-    server += f"if (-f $realpath_root/{SESSION_ENDED}) {{ return 302 /sign-in; }} root .;"
+    server += f"if (-f $realpath_root/{SESSION_ENDED}) {{ return 302 {PREFIX}/sign-in; }} root .;"
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {kind};" for kind in kinds)
     return (
