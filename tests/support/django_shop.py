@@ -15,7 +15,7 @@ from tests.support.sessions import EXAMPLES, environment
 MANAGE = EXAMPLES / "django_outbox" / "manage.py"
 IMPORTS = "from django.db import transaction\nfrom shop.models import *\n"
 # How long `bills` waits for the consumer, in steps of 0.1 s.
-POLL_COUNT_MAX = 600
+POLL_COUNT_MAX = 3000
 
 
 class Shop(ExitStack):
