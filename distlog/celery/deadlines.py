@@ -13,9 +13,9 @@ from contextvars import ContextVar
 from typing import Any
 
 from celery import current_app
-from celery.app.defaults import DEFAULTS
 
 from distlog.celery.launcher import WORKERS
+from distlog.celery.settings import DEFAULT_RETRY_POLICY
 
 # A link notices the deadline up to a second late, and `delay()` must raise within 20 s.
 SEND_TIMEOUT_S = 18.0
@@ -28,7 +28,8 @@ DEADLINE_S: ContextVar[float] = ContextVar("distlog_send_deadline_s", default=ma
 
 def begin_send(retry_policy: Any = None, **_: Any) -> None:
     """Receive Celery's signal `before_task_publish`."""
-    is_limited = retry_policy == DEFAULTS["task_publish_retry_policy"] and not _is_worker_or_beat()
+    # Celery 5.5 passes only the call's own policy.  `has_default_waits` finds that of the app.
+    is_limited = retry_policy in (None, DEFAULT_RETRY_POLICY) and not _is_worker_or_beat()
     DEADLINE_S.set(time.monotonic() + SEND_TIMEOUT_S if is_limited else math.inf)
 
 

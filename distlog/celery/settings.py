@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
+from celery.app.defaults import DEFAULTS
 from kombu import Connection
 from kombu.utils.url import parse_url
 
@@ -32,7 +33,7 @@ PREFIX = re.compile(r"[A-Za-z0-9_-]{1,64}")
 RETENTION_CONFIGS = frozenset(["cleanup.policy", "retention.bytes", "retention.ms"])
 # The default of `broker_connection_timeout`.  It must not shorten `timeout_s`.
 DEFAULT_CONNECT_TIMEOUT_S = 4
-# kombu's `max_retries` is not among them, because each send overwrites it with its retry policy.
+DEFAULT_RETRY_POLICY = dict(DEFAULTS["task_publish_retry_policy"])
 WAIT_OPTIONS = frozenset(["timeout_s", "connect_retries_timeout"])
 # Each step may need four topics, and a worker reads at most 100 topics of a queue.
 STEP_COUNT_MAX = 20
@@ -109,8 +110,14 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
 
 def has_default_waits(connection: Connection) -> bool:
     """Tell whether the app has left it to distlog how long a connection waits for the cluster."""
-    is_set = not WAIT_OPTIONS.isdisjoint(connection.transport_options)
-    return not is_set and connection.connect_timeout == DEFAULT_CONNECT_TIMEOUT_S
+    options = connection.transport_options
+    # kombu copies the retry policy of each send into the options.
+    policy = {name: options.get(name, default) for name, default in DEFAULT_RETRY_POLICY.items()}
+    return (
+        policy == DEFAULT_RETRY_POLICY
+        and WAIT_OPTIONS.isdisjoint(options)
+        and connection.connect_timeout == DEFAULT_CONNECT_TIMEOUT_S
+    )
 
 
 def shortest_s(*timeouts: Any) -> float | None:

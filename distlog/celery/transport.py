@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import kombu
@@ -100,7 +101,7 @@ class Connection:
 
     def _connect(self) -> Link:
         settings, opening = settings_of(self.client)
-        link = Link(settings, limits_sends=has_default_waits(self.client))
+        link = Link(settings, limits_sends=partial(has_default_waits, self.client))
         try:
             link.call(opening)
         except BaseException:

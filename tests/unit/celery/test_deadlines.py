@@ -56,5 +56,6 @@ def test_deadline_of_a_failed_send_lapses(monkeypatch):
 def test_configured_waits_count():
     assert has_default_waits(Connection("distlog://", connect_timeout=4))
     assert not has_default_waits(Connection("distlog://", connect_timeout=60))
-    options = {"timeout_s": 15}
-    assert not has_default_waits(Connection(connect_timeout=4, transport_options=options))
+    assert has_default_waits(Connection(connect_timeout=4, transport_options=POLICY))
+    for options in {"timeout_s": 15}, {**POLICY, "max_retries": 10}:
+        assert not has_default_waits(Connection(connect_timeout=4, transport_options=options))
