@@ -307,7 +307,7 @@ async def fail_over(
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
         if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
             report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
-    if queues := await _queues_in(client, [topic.name for topic in mirrors]):
+    if queues := await _queues_in(client, mirrors):
         names = [queue.name for queue in queues]
         report.say(f"queues that keep their place: {names_text(names)}")
     # Only the lost source knows whether it had other queues, so every failover says this.
@@ -327,32 +327,39 @@ async def _with_dead_letter_topics(
 ) -> set[str]:
     """Add the dead-letter topics of these topics' queues.  No queue can write to a mirror."""
     found = set(topics)
-    added = set(topics)
+    # Each queue's topics, and its dead-letter topic.
+    queues: dict[str, tuple[Sequence[str], str]] = {}
+    for queue in await _list_queues(client):
+        try:
+            configs = (await client.describe_queue(queue.name)).configs
+        except DistlogError as error:
+            report.warn(f"queue {queue.name!r} may need its dead-letter topic too: {error}")
+        else:
+            if dead := configs.get(DEAD_LETTER_TOPIC):
+                # A new copy has no topics yet, but the default name tells its topic.
+                queues[queue.name] = queue.topics or [dead.removesuffix(".dead")], dead
     # Another queue may read a dead-letter topic.
-    while added:
-        queues = await _queues_in(client, added)
-        added = set()
-        for queue in queues:
-            try:
-                name = (await client.describe_queue(queue.name)).configs.get(DEAD_LETTER_TOPIC)
-            except DistlogError as error:
-                report.warn(f"queue {queue.name!r} also needs its dead-letter topic: {error}")
-                continue
-            if name and name not in found:
-                report.say(f"queue {queue.name!r} also needs its dead-letter topic {name}")
-                found.add(name)
-                added.add(name)
+    while added := {dead for read, dead in queues.values() if found.intersection(read)} - found:
+        report.say(f"dead-letter topics of the selected queues: {names_text(sorted(added))}")
+        found |= added
+    for name, (read, dead) in queues.items():
+        if list(read) == [dead] and dead not in found:
+            report.warn(f"if queue {name!r} reads one of these topics, fail over {dead} too")
     return found
 
 
-async def _queues_in(client: Client, topics: Collection[str]) -> list[QueueSummary]:
-    """Return the queues that read these topics; none if the cluster does not tell."""
-    names = set(topics)
+async def _queues_in(client: Client, topics: Collection[TopicRange]) -> list[QueueSummary]:
+    """Return the queues that read these topics."""
+    names = {topic.name for topic in topics}
+    return [queue for queue in await _list_queues(client) if names.intersection(queue.topics)]
+
+
+async def _list_queues(client: Client) -> Sequence[QueueSummary]:
+    """Return all queues; none if the cluster does not tell."""
     try:
-        queues = await target.list_queues(client)
+        return await target.list_queues(client)
     except DistlogError:
         return []
-    return [queue for queue in queues if names.intersection(queue.topics)]
 
 
 async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport, flag: str) -> None:
@@ -409,7 +416,7 @@ async def _promote_topics(
 
     await for_each(topics, promote_and_report)
     # The standby has placed the topics by itself, so a queue's may be on different shards.
-    for queue in await _queues_in(client, [topic.name for topic in topics]):
+    for queue in await _queues_in(client, topics):
         if queue.dead_letter_risk:
             remedy = f"run `{queue.dead_letter_remedy}`"
             report.warn(f"in queue {queue.name!r}, {queue.dead_letter_risk}: {remedy}")

@@ -155,6 +155,18 @@ async def test_failover_of_a_topic_includes_its_dead_letters(sites):
 
 
 @run_by(simulated)
+async def test_failover_finds_the_dead_letters_of_a_new_copy(sites):
+    fill(sites)
+    for name in "t.dead", "failed":
+        sites.source.create(name, configs={TAKES_DEAD_LETTERS: "true"})
+        sites.source.put_queue(f"q-{name}", {}, {DEAD_LETTER_TOPIC: name})
+    await sites.run(ROUNDS_S)
+    await sites.fail_over(topics=re.compile("t"))
+    assert sites.count("topic t.dead: writable") == 1
+    assert sites.count("fail over failed too") == 1
+
+
+@run_by(simulated)
 async def test_promotion_names_a_dead_letter_topic_that_it_leaves(sites):
     await copy_chain_of_queues(sites)
     await sites.promote(topics=re.compile("t"))
