@@ -236,10 +236,16 @@ class ProducerTable:
         Drops the windows of deleted topics.
         """
         producer_id, last_used_ms, epoch, _ = HEAD.unpack_from(row)
-        windows = {key: each for key, each in _windows(row).items() if key in self._partitions}
-        windows[partition_id] = bytes(WINDOW.size)
-        self._window_count += len(windows) - partition_count
-        changed = _row(producer_id, last_used_ms, epoch, windows)
+        kept_count = partition_count
+        if not all(map(self._partitions.__contains__, _partition_ids(row, partition_count))):
+            windows = {key: each for key, each in _windows(row).items() if key in self._partitions}
+            row = _row(producer_id, last_used_ms, epoch, windows)
+            kept_count = len(windows)
+        self._window_count += kept_count + 1 - partition_count
+        head = HEAD.pack(producer_id, last_used_ms, epoch, kept_count + 1)
+        ids_end = HEAD.size + U64.size * kept_count
+        ids = row[HEAD.size : ids_end] + U64.pack(partition_id)
+        changed = b"".join((head, ids, memoryview(row)[ids_end:], bytes(WINDOW.size)))
         return changed, len(changed) - WINDOW.size
 
     def open(self, producer_id: int, new_id: int) -> tuple[int, int]:
@@ -427,11 +433,15 @@ def _window_position(row: bytes, partition_id: int, partition_count: int) -> int
     if partition_count == 1:
         found = U64.unpack_from(row, HEAD.size)[0] == partition_id
         return HEAD.size + U64.size if found else 0
-    try:
-        index = _partition_ids(row, partition_count).index(partition_id)
-    except ValueError:
-        return 0
-    return HEAD.size + U64.size * partition_count + WINDOW.size * index
+    # Searching the bytes is far quicker than unpacking a thousand ids.
+    wanted = U64.pack(partition_id)
+    ids_end = HEAD.size + U64.size * partition_count
+    position = HEAD.size - 1
+    while (position := row.find(wanted, position + 1, ids_end)) >= 0:
+        index, misalignment = divmod(position - HEAD.size, U64.size)
+        if not misalignment:
+            return ids_end + WINDOW.size * index
+    return 0
 
 
 def _slot_position(window_position: int, sequence: int) -> int:

@@ -3,7 +3,8 @@
 Such code may use the client, or wait for a lock whose holder waits for the client.  In the thread
 of the event loop, both would be a deadlock.  So the event loop only queues these calls.
 
-A call of the client returns after the callbacks that it has caused, unless one of them is stuck.
+A producer's `flush` and `close` return after the callbacks of its records, unless a callback is
+stuck.  Other calls wait only briefly, because the queued callbacks may belong to other threads.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import logging
+import math
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -23,8 +25,9 @@ logger = logging.getLogger("distlog.client.callbacks")
 
 Result = TypeVar("Result")
 
-# A callback counts as stuck after this time: for `flush` and `close`, and for all other calls.
+# For `flush` and `close`, a callback counts as stuck after this time.
 FLUSH_CALLBACK_TIMEOUT_S = 5.0
+# How long any other call waits for all callbacks together.
 CALLBACK_TIMEOUT_S = 0.1
 # With this many waiting callbacks, log lines are dropped, and producers wait.
 WAITING_COUNT_MAX = 10_000
@@ -35,17 +38,32 @@ LOGGING_PACKAGES = ("asyncio", "casbin", "concurrent", "distlog", "grpc", "opent
 _current = threading.local()
 
 
+class Origin:
+    """Stands for a producer in the callbacks of its futures, without keeping it alive."""
+
+    # Whether any future of the producer has got a callback.
+    has_callbacks = False
+
+
 class Callback(Protocol):
     """What waits in a `CallbackThread`.  A future with a callback waits there itself."""
 
     def run_callback(self) -> object: ...
 
+    def is_from(self, origin: Origin, serial: float) -> bool:
+        """Tell whether this is the callback of a producer's record before a serial."""
+
+
+Future = TypeVar("Future", bound=Callback)
+
 
 class _PostedCall:
-    def __init__(
-        self, context: contextvars.Context, function: Callable[..., object], *arguments: object
-    ) -> None:
-        self.run_callback: Callable[[], object] = partial(context.run, function, *arguments)
+    def __init__(self, call: Callable[[], object], future: Callback | None = None) -> None:
+        self.run_callback = call
+        self._future = future
+
+    def is_from(self, origin: Origin, serial: float) -> bool:
+        return self._future is not None and self._future.is_from(origin, serial)
 
 
 class CallbackThread:
@@ -60,6 +78,8 @@ class CallbackThread:
         self._posted = threading.Lock()
         # When the first callback began, or became due, on the monotonic clock.
         self._began_at = 0.0
+        # The locks on which callers wait for the end of a callback.
+        self._waiters: dict[Callback, list[threading.Lock]] = {}
         self._is_ended = False
         # A second thread, for `call_aside`.  Most programs never need it.
         self._aside: CallbackThread | None = None
@@ -78,7 +98,7 @@ class CallbackThread:
 
     def post(self, callback: Callable[..., object], *arguments: object) -> None:
         """Queue a callback, with the caller's context variables."""
-        self.post_all([_PostedCall(contextvars.copy_context(), callback, *arguments)])
+        self.post_all([_PostedCall(partial(contextvars.copy_context().run, callback, *arguments))])
 
     def post_all(self, callbacks: Sequence[Callback]) -> None:
         if not self.waiting:
@@ -110,23 +130,57 @@ class CallbackThread:
         if not self.is_full:
             self.post(callback, *arguments)
 
-    def catch_up(self, timeout_s: float = CALLBACK_TIMEOUT_S) -> bool:
-        """Wait for the queued callbacks.  Return False once one has run for `timeout_s`."""
-        if not self.waiting or self.is_current or not self._thread.is_alive():
+    def catch_up(self) -> None:
+        """Wait for the queued callbacks, but at most for CALLBACK_TIMEOUT_S."""
+        if self.waiting:
+            self._wait_for(self._last(), CALLBACK_TIMEOUT_S, total_s=CALLBACK_TIMEOUT_S)
+
+    def drain(self) -> None:
+        """Wait for the queued callbacks, unless one is stuck."""
+        self._wait_for(self._last(), FLUSH_CALLBACK_TIMEOUT_S)
+
+    def drain_from(self, origin: Origin, serial: float, stuck_s: float) -> bool:
+        """Wait for the queued callbacks of a producer's records before a serial.
+
+        Returns False once any callback has run for `stuck_s`.
+        """
+        if not (origin.has_callbacks and self.waiting):
             return True
+        # A copy, because other threads change the queue.
+        own = (each for each in reversed(self.waiting.copy()) if each.is_from(origin, serial))
+        return self._wait_for(next(own, None), stuck_s)
+
+    def _last(self) -> Callback | None:
+        try:
+            return self.waiting[-1]
+        except IndexError:
+            return None
+
+    def _wait_for(self, last: Callback | None, stuck_s: float, total_s: float = math.inf) -> bool:
+        """Wait until a callback has run.  Return False if one is stuck, or after `total_s`."""
+        if last is None or self.is_current or not self._thread.is_alive():
+            return True
+        end = SystemClock.monotonic() + total_s
 
         def left_s() -> float:
-            return self._began_at + timeout_s - SystemClock.monotonic()
+            return min(self._began_at + stuck_s, end) - SystemClock.monotonic()
 
         if left_s() <= 0:
             return False
         reached = threading.Lock()
         reached.acquire()
-        self.post(reached.release)
+        self._waiters.setdefault(last, []).append(reached)
+        if last not in self.waiting:
+            self._release_waiters(last)
+            return True
         while not reached.acquire(timeout=max(0, left_s())):
             if left_s() <= 0:
                 return False
         return True
+
+    def _release_waiters(self, callback: Callback) -> None:
+        for reached in self._waiters.pop(callback, ()):
+            reached.release()
 
     def end(self) -> None:
         """End the thread as soon as no callback waits."""
@@ -157,7 +211,11 @@ class CallbackThread:
                     # The failing callback may be a logging handler.
                     with contextlib.suppress(Exception):
                         logger.exception("a callback of the program has raised an exception")
-                waiting.popleft()
+                ended = waiting.popleft()
+                if self._waiters:
+                    self._release_waiters(ended)
+                # The callback may hold the last reference to a client.
+                del ended
 
 
 def loop_callbacks() -> CallbackThread | None:
@@ -166,11 +224,11 @@ def loop_callbacks() -> CallbackThread | None:
 
 
 def call_back(
-    context: contextvars.Context, callback: Callable[[Result], object], future: Result
+    context: contextvars.Context, callback: Callable[[Future], object], future: Future
 ) -> None:
     """Run the callback of a future, but not in the event loop of a `SyncClient`."""
     if callbacks := loop_callbacks():
-        callbacks.post_all([_PostedCall(context, callback, future)])
+        callbacks.post_all([_PostedCall(partial(context.run, callback, future), future)])
         return
     try:
         callback(future)

@@ -20,13 +20,14 @@ A producer's record has these states:
            |                    |             |           |
            '--------------------+-------------+-----------+--> failed
 
-A producer ends in one of four ways:
+A producer ends in one of five ways:
 
     method    caller                            flushes   records that may be lost
     close     the program                       fully     raise their error
     abort     the program                       no        only fail their futures
     give_up   a `with` block, on an exception   briefly   are logged
     drop      `give_up`, or a closing client    no        are logged
+    _abandon  the end of its `handle`           fully     are raised by the client's `close`
 
 The client's event loop owns all state.  Other threads only add to an intake, use pages, read the
 backlog, and note received failures, turned-down calls and the ends of inputs.  Signal handlers may

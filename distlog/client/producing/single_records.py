@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -121,8 +121,8 @@ class SingleRecords:
         self.partitions = KnownPartitions()
         self._identities = IdentityPool(routing, assumes_no_shards=assumes_no_shards)
         self._tracer = tracer
-        # In the order of the calls.
-        self._waiting: deque[Call] = deque()
+        # By topic, in the order of the calls.  No queue is empty.
+        self._waiting: defaultdict[str, deque[Call]] = defaultdict(deque)
         # Sends the waiting records in rounds; None while there are none.
         self._rounds: asyncio.Task[None] | None = None
         # The unanswered blocks of the current rounds.
@@ -185,10 +185,11 @@ class SingleRecords:
         if size > ALONE_SIZE_MIN or expected_offset is not None:
             sending = self._produce_alone(call, expected_offset)
             return sending if call.span is None else sent(call.span, sending)
-        self._waiting.append(call)
+        is_first = not self._waiting
+        self._waiting[call.topic].append(call)
         if self._rounds is None:
             self._begin_rounds()
-        elif len(self._waiting) == 1:
+        elif is_first:
             self._changed.set()
         return offset if call.span is None else sent(call.span, offset)
 
@@ -270,8 +271,9 @@ class SingleRecords:
         if self._rounds is not task:
             return
         self._rounds = None
-        in_doubt = [call for block in self._in_flight for call in block.calls]
-        has_waiter = any(not call.offset.done() for call in (*in_doubt, *self._waiting))
+        calls = [call for block in self._in_flight for call in block.calls]
+        calls += [call for waiting in self._waiting.values() for call in waiting]
+        has_waiter = any(not call.offset.done() for call in calls)
         if not task.cancelled():
             logger.error(
                 "produce failed because of a bug in distlog: please report it",
@@ -279,7 +281,7 @@ class SingleRecords:
             )
             self._in_flight = []
             # All callers fail, so that the same bug cannot repeat in a loop.
-            _fail((*in_doubt, *self._waiting), OutcomeUnknown(f"it failed: {task.exception()!r}"))
+            _fail(calls, OutcomeUnknown(f"it failed: {task.exception()!r}"))
             self._waiting.clear()
         elif not has_waiter:
             self._in_flight = []
@@ -289,26 +291,34 @@ class SingleRecords:
     def _take_round(self) -> list[SharedBlock]:
         """Take a block for each partition from the waiting records.
 
-        Records with times get a separate block.  Records that do not fit keep waiting.
+        Records with times get a separate block.  A record that does not fit keeps waiting, with
+        the later ones of its topic: looking at them in each round would cost quadratic time.
         """
         found: dict[tuple[str, int, bool, int], list[Call]] = {}
         sizes: dict[tuple[str, int, bool, int], int] = {}
-        waiting = self._waiting
-        self._waiting = deque()
-        for call in waiting:
-            if call.offset.done():
-                # The caller was cancelled.
-                continue
-            partition = self._partition(call, len(found))
-            log = (call.topic, partition, call.timestamp_ms != NO_TIME, call.partition_count)
-            calls = found.setdefault(log, [])
-            size = sizes.get(log, 0) + call.size
-            if calls and (size > BATCH_SIZE or len(calls) == BATCH_RECORD_COUNT):
-                self._waiting.append(call)
-                continue
-            calls.append(call)
-            sizes[log] = size
+        for topic, waiting in tuple(self._waiting.items()):
+            while waiting:
+                call = waiting.popleft()
+                if call.offset.done():
+                    # The caller was cancelled.
+                    continue
+                partition = self._partition(call, len(found))
+                log = (topic, partition, call.timestamp_ms != NO_TIME, call.partition_count)
+                calls = found.setdefault(log, [])
+                size = sizes.get(log, 0) + call.size
+                if calls and (size > BATCH_SIZE or len(calls) == BATCH_RECORD_COUNT):
+                    waiting.appendleft(call)
+                    break
+                calls.append(call)
+                sizes[log] = size
+            if not waiting:
+                del self._waiting[topic]
         return [self._block(*log[:2], calls) for log, calls in found.items()]
+
+    def _put_back(self, calls: Sequence[Call]) -> None:
+        """Let the calls of a block wait for the next round."""
+        if calls:
+            self._waiting[calls[0].topic].extendleft(reversed(calls))
 
     def _partition(self, call: Call, open_count: int = 0) -> int:
         if call.partition is not None:
@@ -394,7 +404,7 @@ class SingleRecords:
             else:
                 # The next round chooses the partitions again.
                 self.partitions.learn(request.topic, error.partition_count)
-                self._waiting.extendleft(reversed(calls))
+                self._put_back(calls)
         except OF_ONE_RECORD as error:
             if len(calls) == 1:
                 _fail(calls, error)
@@ -436,7 +446,7 @@ class SingleRecords:
             # The log may hold the block: only the same block with the same sequence is safe.
             delivery.deadline = min([call.deadline for call in others], key=END)
             return True
-        self._waiting.extendleft(reversed(others))
+        self._put_back(others)
         return False
 
     # --- Calls of their own ---
