@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.input_records import LONE_RETURN
-from distlog.errors import RecordTooLarge
 
 # The separator of a file with one column: a character that no text contains.
 NO_SEPARATOR = "\0"
 # A quoted value may contain newlines.  Without a limit, an unclosed quote would fill the memory.
 ROW_SIZE_MAX = 32 << 20
+UNCLOSED = "has a value that begins with a quote and does not end"
 # The rest of a quoted value, in which a doubled quote stands for a single quote character.
 QUOTED_REST = re.compile(r'(?:[^"]++|"")*+"')
 
@@ -36,34 +36,38 @@ class RowSplitter:
         blanks = " *" if is_spaced else ""
         # Matches the opening quote of a value.
         self._quote = re.compile(f'(?:^|{re.escape(separator)}){blanks}"')
-        # The lines of an incomplete row, and their size.
-        self._open: list[str] = []
-        self._open_size = 0
+        # The lines of an incomplete row, and their number.  In a list, short lines would take
+        # twenty times their size.
+        self._open = bytearray()
+        self._open_count = 0
         self._is_quoted = False
         # The `csv` module has one limit for the whole process, of 128 KiB by default.
         csv.field_size_limit(ROW_SIZE_MAX)
 
     def row(self, number: int, line: str) -> Row | None:
-        """Take a line without its \\n; return the row that it completes.  Raises RecordTooLarge."""
-        self._open.append(line)
-        self._open_size += len(line) + 1
-        if self._open_size > ROW_SIZE_MAX:
-            raise RecordTooLarge(self._open_size, ROW_SIZE_MAX)
+        """Take a line without its \\n; return the row that it completes.  Raises InvalidInput."""
+        first_number = number - self._open_count
         if '"' in line:
             self._is_quoted = self._ends_in_quotes(line)
-        if self._is_quoted:
-            return None
+        if self._is_quoted or self._open_count:
+            self._open += line.encode()
+            if len(self._open) > ROW_SIZE_MAX:
+                problem = f"{UNCLOSED} within {ROW_SIZE_MAX >> 20} MiB"
+                raise InvalidInput(f"line {first_number}", problem)
+            if self._is_quoted:
+                self._open += b"\n"
+                self._open_count += 1
+                return None
+            line = self._open.decode()
+            self._open.clear()
+            self._open_count = 0
         # A \r belongs to the line end only outside of quotes.
-        row = Row(number - len(self._open) + 1, "\n".join(self._open).rstrip("\r"))
-        self._open = []
-        self._open_size = 0
-        return row
+        return Row(first_number, line.rstrip("\r"))
 
     def end(self, line_count: int) -> None:
         """Raise InvalidInput if the last row is incomplete."""
-        if self._open:
-            problem = "has a value that begins with a quote and does not end"
-            raise InvalidInput(f"line {line_count - len(self._open) + 1}", problem)
+        if self._open_count:
+            raise InvalidInput(f"line {line_count - self._open_count + 1}", UNCLOSED)
 
     def values(self, row: Row) -> list[str]:
         """Return the values of a row.  Raises InvalidInput."""

@@ -63,7 +63,10 @@ class ReaderTurns:
     def _start_idle(self) -> None:
         for reader in self._idle:
             # Ctrl-C may have interrupted this loop before.
-            if reader not in self._tasks and not reader.is_at_end:
+            if reader.is_at_end:
+                # Frees its share of the memory.
+                reader.close()
+            elif reader not in self._tasks:
                 task = asyncio.create_task(reader.next())
                 task.add_done_callback(partial(self._note_end, next(self._turns), reader))
                 self._tasks[reader] = task

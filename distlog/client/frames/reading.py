@@ -18,6 +18,7 @@ from distlog.client.frames.bounds import Bounds, Extent
 from distlog.client.frames.columns import RAW, TABLE_COUNT, TABLE_SIZE, TIME, TableBuilder
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import describe_shard_part
+from distlog.client.transport.read_ahead import Share
 from distlog.client.transport.routing import Routing
 from distlog.errors import InvalidRequest
 from distlog.records.kafka.columns import Numbers
@@ -63,7 +64,7 @@ class Source:
             start=None if extent.follows_trim else extent.start,
             # With the end 0, the reader of an empty extent stops before its first request.
             end=extent.end if extent.start < extent.end else 0,
-            prefetch_size=1 if self.needed_count else self.settings.prefetch_size,
+            share=Share.alone(1 if self.needed_count else self.settings.prefetch_size),
         )
         try:
             while (batch := await reader.next()) is not None:

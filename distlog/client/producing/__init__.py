@@ -10,6 +10,7 @@
     lines                 keep the order of the calls that must wait
     window, sender        cut blocks, number them, and send them again after a broken stream
     pipeline, opening     get the producer's identity, and decide what a failure means
+    regrouping            sorts unwritten records anew if the number of partitions has changed
     pages                 hold each record's outcome, for `futures` and `sync_future`
     single_records, sharded_records, repeats   `Client.produce`
     atomic_writes         transactions; like `Client.produce`, they borrow `identities`

@@ -16,8 +16,10 @@ import contextlib
 import itertools
 from collections.abc import Sequence
 
+from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import ProducerIdentity, open_identity
+from distlog.client.traced import attempt
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.placement import require_served, shards_to_call
@@ -27,6 +29,7 @@ from distlog.errors import (
     DistlogError,
     NotAuthorized,
     OutcomeUnknown,
+    OutOfSequence,
     ProducerFenced,
     ProducerUnknown,
     ShardUnavailable,
@@ -37,6 +40,8 @@ from distlog.records.producer_ids import home_of
 
 # A new producer waits this long for one shard, and then asks the next one to be its home.
 TURN_S = 2.0
+# No producer reaches this sequence, so a node refuses it.
+UNREACHED_SEQUENCE = 1 << 62
 
 
 async def open_for_topic(
@@ -150,6 +155,29 @@ async def _fence_new_owners(
         shards = await _shards_of(routing, topic, partition, deadline)
         for shard in sorted(set(shards)):
             await admit(routing.of_shard(shard), identity.producer_id, identity.epoch, deadline)
+
+
+async def check_epoch(
+    routing: Routing, topic: str, producer_id: int, epoch: int, deadline: Deadline
+) -> None:
+    """Raise ProducerFenced or ProducerUnknown if a write would, in a cluster without shards.
+
+    Such a cluster does not offer `admit`.  So this function sends a write that cannot succeed.
+    """
+    request = log_pb2.ProduceRequest(
+        topic=topic,
+        partition=0,
+        key=b"",
+        producer_id=producer_id,
+        producer_epoch=epoch,
+        sequence=UNREACHED_SEQUENCE,
+    )
+    with contextlib.suppress(OutOfSequence):
+        await retries.at_leader(
+            routing,
+            lambda node, timeout_s: attempt(None, node, "Produce", request, timeout_s),
+            deadline,
+        )
 
 
 async def admit(

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 from distlog.base.runtime import SystemClock
 from distlog.client.batches import Received
-from distlog.client.consuming.consumer import PREFETCH_SIZE_MIN
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.tables.contents import Contents
+from distlog.client.transport.read_ahead import ReadAhead
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.timeouts import LineTimeout
 from distlog.client.values import TopicRange
@@ -62,6 +62,7 @@ class TopicLoad:
         self._current_at = Moment()
         # Whether a reader has passed a gap since the last `catch_up`.
         self._has_skipped = False
+        self._read_ahead = ReadAhead(settings.prefetch_size)
         self._readers: dict[int, PartitionReader] = {}
         self._tasks: list[asyncio.Task[None]] = []
         # Set when a position moves or the load ends.
@@ -142,9 +143,7 @@ class TopicLoad:
                 each.partition,
                 start=each.start_offset,
                 end=None,
-                prefetch_size=max(
-                    PREFETCH_SIZE_MIN, self._settings.prefetch_size // len(partitions)
-                ),
+                share=self._read_ahead.share(len(partitions)),
                 counts_partitions=each.partition == 0,
             )
             self._readers[each.partition] = reader

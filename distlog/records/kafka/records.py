@@ -109,6 +109,12 @@ def timestamp_delta(data: bytes, position: int) -> int:
         raise BatchMalformed("the time of a record cannot be read") from None
 
 
+def key_at(data: bytes, position: int) -> bytes | None:
+    """Return the key of a valid record, whose fields begin at `position`."""
+    key, _ = _bytes(data, position, len(data))
+    return key
+
+
 def _read_record(
     data: bytes, position: int, base_offset: int, first_timestamp: int
 ) -> tuple[KafkaRecord, int]:

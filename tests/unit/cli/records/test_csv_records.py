@@ -238,3 +238,12 @@ def test_any_text_is_read_or_refused(
     with suppress(InvalidRequest):
         rows = table(*text.split("\n"), separator=separator, header_line=header_line)
         assert all(row.keys() == rows[0].keys() for row in rows)
+
+
+def test_unclosed_quote_is_refused_at_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    reader = CsvReader(None, (), told.append)
+    reader.records([b"name,size", *[b"tea,1"] * SAMPLE_COUNT, b'"open,2'])
+    monkeypatch.setattr("distlog.cli.records.csv_rows.ROW_SIZE_MAX", 1 << 20)
+    with pytest.raises(InvalidRequest, match="does not end within 1 MiB") as refused:
+        reader.records([b"x" * 99] * 11_000)
+    assert refused.value.field == f"line {SAMPLE_COUNT + 2}"
