@@ -9,6 +9,7 @@ channels      the client's CPU time on grpcio and on h2
 many_clients  hundreds of producers or readers, and the commits of a consumer group
 one_address   relayed calls beside direct ones, and the streams of generated clients; writes a table
               of docs/change/measurements.md
+shared_client  the longest calls and the memory of a client that 16 threads share, under failovers
 waiting_streams  the CPU time of an idle cluster with 1,000 waiting streams
 frames        a scan into Polars beside confluent-kafka with json.loads, and an export's memory
 """

@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
-from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster
+from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster, until
 from benchmarks.harness.processes import machine, processor_s, resident_mb
 from distlog import Client, SyncClient
 
@@ -35,8 +35,9 @@ CALLBACK_S = 0.004
 # The threads run this long before the first measurement of memory.
 WARM_UP_S = 5.0
 KILL_INTERVAL_S = 20.0
-# A failover counts from the kill for this long, and until a leader answers.
+# A failover counts from the kill until this long after the killed node is back.
 RECOVERY_S = 2.0
+START_TIMEOUT_S = 180.0
 
 
 class Service:
@@ -149,14 +150,28 @@ def kill_leaders(cluster: BenchCluster, service: Service, duration_s: float) -> 
         service.phase += 1
         cluster.kill(leader)
         cluster.start(leader)
+        # Until then, the others may still take the killed node for connected.
         time.sleep(RECOVERY_S)
-        cluster.call(lambda client: client.describe_topic(TOPIC))
+        cluster.call(until_all_connected)
+        time.sleep(RECOVERY_S)
         service.phase += 1
         time.sleep(max(0.0, interval_end - time.monotonic()))
 
 
 async def leader_of(client: Client) -> str:
-    return next(server.node_id for server in await client.servers() if server.is_leader)
+    async def leader() -> str | None:
+        return next((each.node_id for each in await client.servers() if each.is_leader), None)
+
+    return str(await until(leader, "a node leads"))
+
+
+async def until_all_connected(client: Client) -> None:
+    async def are_connected() -> bool | None:
+        servers = await client.servers()
+        has_leader = any(server.is_leader for server in servers)
+        return (has_leader and all(server.is_connected for server in servers)) or None
+
+    await until(are_connected, "all nodes are connected", START_TIMEOUT_S)
 
 
 def measure(cluster: BenchCluster, duration_s: float, rate: float) -> None:

@@ -1,6 +1,5 @@
 """A record goes to its key's partition, although the topic has changed behind its producer."""
 
-import asyncio
 from random import Random
 
 import pytest
@@ -107,9 +106,8 @@ async def test_fenced_producer_does_not_take_its_id_back(distlog):
         old = await log.producer(distlog.topic)
         new = await log.producer(distlog.topic, producer_id=old.producer_id)
         await log.add_partitions(distlog.topic, partition_count=2)
-        futures = [await old.produce(b"old")]
-        (error,) = await asyncio.gather(*futures, return_exceptions=True)
-        assert isinstance(error, ProducerFenced)
+        with pytest.raises(ProducerFenced):
+            await (await old.produce(b"old"))
         await new.produce(b"new")
         await new.close()
         assert [record.value for record in await stored(log, distlog.topic)] == [b"new"]
