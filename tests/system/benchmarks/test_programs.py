@@ -12,7 +12,15 @@ from typing import BinaryIO
 
 import pytest
 
-from benchmarks.client import clients, frames, many_clients, one_address, ordinary, speed
+from benchmarks.client import (
+    clients,
+    frames,
+    many_clients,
+    one_address,
+    ordinary,
+    shared_client,
+    speed,
+)
 from benchmarks.harness import cluster
 from benchmarks.harness.program import Bench, Section
 from benchmarks.harness.releases import Version
@@ -89,6 +97,13 @@ def test_pauses_are_measured(job: str, bench: Bench) -> None:
 def test_many_partitions_are_measured(section: str, bench: Bench) -> None:
     figures = many_partitions.figures_of(bench, Version(bench.directory), section, [4])
     assert [figure.median > 0 for figure in figures] == [True, True]
+
+
+def test_shared_client_survives_a_failover(capsys: pytest.CaptureFixture[str]) -> None:
+    shared_client.main(["--duration", "1"])
+    out = capsys.readouterr().out
+    assert "with 1 killed leaders" in out
+    assert "| flush | " in out
 
 
 def test_overhead_runs_every_load(bench: Bench) -> None:
