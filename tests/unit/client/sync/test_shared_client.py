@@ -76,8 +76,7 @@ def test_nowait_takes_records_up_to_the_memory_size(log, distlog):
             for _ in range(60):
                 producer.produce_nowait(bytes(100_000))
             with pytest.raises(Overloaded) as refusal:
-                for _ in range(26):
-                    producer.produce_nowait(bytes(100_000))
+                list(map(producer.produce_nowait, [bytes(100_000)] * 26))
         finally:
             distlog.resume()
     assert refusal.value.limit == 8 << 20
