@@ -19,6 +19,7 @@ from distlog.errors import (
     InvalidRequest,
     NotAuthorized,
     UpgradeNeeded,
+    causes,
 )
 from distlog.mirror import target
 from distlog.mirror.concurrency import for_each
@@ -174,7 +175,8 @@ class QueueCopier:
             return await target.mirror_queue(self._client, request)
         except REFUSALS as error:
             self._report.warn(_not_copied_text(request.group, error))
-            if request.topics and isinstance(error, InvalidRequest) and error.field == "group":
+            cause = error.cause if isinstance(error, InvalidRequest) else None
+            if request.topics and cause == causes.QUEUE_HAS_WORKED:
                 self._expected.add(request.group)
             return None
 

@@ -86,7 +86,7 @@ class MirroredQueues:
         if present is None or FOLLOWS_MIRROR in present:
             return
         if self._admin.topics(name) or self._coordinator.queue(name).members:
-            raise InvalidRequest("group", HAS_WORKED)
+            raise InvalidRequest("group", HAS_WORKED, cause=causes.QUEUE_HAS_WORKED)
 
     async def configure(self, name: str, configs: Mapping[str, str]) -> None:
         """Create or change a copy.  Call it in the same step as `check`.
