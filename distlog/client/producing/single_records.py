@@ -109,6 +109,8 @@ class SharedBlock:
 
     calls: list[Call]
     delivery: Delivery[log_pb2.ProduceBatchResponse]
+    # Whether its offsets know their partition.  A repeated request no longer tells that.
+    of_several: bool
 
 
 class SingleRecords:
@@ -348,7 +350,8 @@ class SingleRecords:
         # The earliest deadline ends the attempts for the block.
         # `_expire_calls` continues for the other callers.
         deadline = min([call.deadline for call in calls], key=END)
-        return SharedBlock(calls, self._noted(calls, Delivery([request], send, deadline, span)))
+        delivery = self._noted(calls, Delivery([request], send, deadline, span))
+        return SharedBlock(calls, delivery, of_several=request.partition_count > 1)
 
     def _noted(self, calls: Sequence[Call], delivery: Delivery[Response]) -> Delivery[Response]:
         """Tell the callers that may send their records again which request carries them."""
@@ -422,7 +425,7 @@ class SingleRecords:
                     f"took {response.record_count} records of a batch that has {len(calls)} records"
                 )
                 _fail(calls, AnswerInvalid(request.topic, problem))
-            offset_type = offset_in(response.partition, of_several=request.partition_count > 1)
+            offset_type = offset_in(response.partition, of_several=block.of_several)
             for offset, call in enumerate(calls, response.base_offset):
                 if not call.offset.done():
                     call.offset.set_result(offset_type(offset))

@@ -52,6 +52,16 @@ async def read(consumer: Consumer, count: int) -> list[Record]:
 # --- Writing ---
 
 
+@pytest.mark.parametrize("fault", [Fault.BREAK_AFTER, Fault.UNKNOWN_BEFORE])
+async def test_repeated_write_returns_an_offset_with_its_partition(fault: Fault) -> None:
+    key = next(key for key in numbered(20) if partition_of_key(key, PARTITION_COUNT) == 0)
+    async with FakeCluster() as cluster, client_of(cluster) as client:
+        await client.create_topic("orders", partition_count=PARTITION_COUNT)
+        first = await client.produce("orders", b"first", key=key)
+        cluster.set_faults([fault])
+        assert type(await client.produce("orders", b"second", key=key)) is type(first) is not int
+
+
 @settings(max_examples=examples(30))
 @given(
     faults=FAULTS,
