@@ -11,6 +11,7 @@ import pytest
 from distlog import Client, SyncClient
 from distlog.client.client import FAILED_PRODUCER_COUNT_MAX
 from distlog.errors import DistlogError, Overloaded, TopicNotFound
+from tests.support.process_cluster import until
 
 TIMEOUT_S = 20
 
@@ -120,6 +121,9 @@ def test_dropped_sync_producer_ends(log, distlog):
 
 @pytest.mark.parametrize("stop_on_failure", [True, False])
 async def test_close_raises_for_dropped_producers(distlog, stop_on_failure):
+    async def are_abandoned():
+        return all(each.is_abandoned for each in log._producers())
+
     log = Client(distlog.address)
     count = FAILED_PRODUCER_COUNT_MAX + 5
     producers = [
@@ -130,14 +134,8 @@ async def test_close_raises_for_dropped_producers(distlog, stop_on_failure):
         await producers.pop().produce(b"lost")
     await until_ended([])
     await log.create_topic(distlog.topic)
-    await asyncio.gather(*(until_abandoned(each) for each in log._producers()))
+    await until(are_abandoned, "all producers have noticed their end")
     await log.producer(distlog.topic)
     assert len(log._producers()) == FAILED_PRODUCER_COUNT_MAX + 1
     with pytest.raises(TopicNotFound):
         await log.close()
-
-
-async def until_abandoned(producer):
-    async with asyncio.timeout(TIMEOUT_S):
-        while not producer.is_abandoned:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
