@@ -95,7 +95,8 @@ class PrivateQueue:
         else:
             while self._jobs and self._size + len(value) > QUEUE_SIZE_MAX:
                 self.take()
-                self._warn_once("an unread queue drops its oldest messages queue=%r", self.name)
+                if self._is_first_drop():
+                    logger.warning("an unread queue drops its oldest messages queue=%r", self.name)
             self._jobs.append(PrivateJob(self, value))
             self._size += len(value)
         self.consumers.notify()
@@ -106,16 +107,17 @@ class PrivateQueue:
         try:
             self._overflow.append(value, now)
         except OSError as error:
-            self._warn_once(
-                "unread results are lost, because a temporary file cannot take them: set TMPDIR to "
-                "a directory with space problem=%r",
-                str(error),
-            )
+            if self._is_first_drop():
+                logger.warning(
+                    "unread results are lost, because a temporary file cannot take them: set "
+                    "TMPDIR to a directory with space problem=%r",
+                    str(error),
+                )
 
-    def _warn_once(self, message: str, argument: str) -> None:
-        if not self._has_dropped:
-            self._has_dropped = True
-            logger.warning(message, argument)
+    def _is_first_drop(self) -> bool:
+        is_first = not self._has_dropped
+        self._has_dropped = True
+        return is_first
 
     def put_back(self, job: PrivateJob) -> None:
         self._jobs.appendleft(job)
