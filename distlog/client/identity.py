@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.quota_admin import ClientQuota, quota_of
@@ -45,7 +45,7 @@ class Identity:
     has_own_model: bool
     rules: tuple[Rule, ...]
     quotas: tuple[ClientQuota, ...]
-    whole_subject: str = ""
+    whole_subject: str = field(default="", repr=False)
 
 
 async def identity_at(routing: Routing, deadline: Deadline) -> Identity:

@@ -86,7 +86,7 @@ class NotAuthorized(DistlogError):
     resource: str
     request_id: str
     groups: str | None = None
-    denial: str | None = None
+    denial: str | None = dataclasses.field(default=None, kw_only=True, repr=False)
 
     def __str__(self) -> str:
         if self.denial is not None:
