@@ -25,6 +25,8 @@ from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import IDLE_HEARTBEAT_S
 
 TOPIC = "history"
+# The settings of a queue that runs the delayed records of a history at once.
+AT_ONCE = {"share.auto.offset.reset": "earliest", "distlog.delays.enable": "false"}
 # The delayed jobs are due in random order within DUE_SPAN_MS, from this long after the first write.
 DELAY_MS = 900_000
 DUE_SPAN_MS = 20_000
@@ -227,14 +229,14 @@ class History:
     # --- Readers ---------------------------------------------------------------------------------
 
     async def queue(self, rate=0):
-        await self.log.queue_admin.configure(self._name, {"share.auto.offset.reset": "earliest"})
+        await self.log.queue_admin.configure(self._name, AT_ONCE)
         await self._take_all(rate)
 
     async def slow_queue(self):
         await self.queue(SLOW_RATE)
 
     async def ordered_queue(self):
-        configs = {"share.auto.offset.reset": "earliest", "distlog.order.enable": "true"}
+        configs = AT_ONCE | {"distlog.order.enable": "true"}
         await self.log.queue_admin.configure(self._name, configs)
         await self._take_all(0)
 

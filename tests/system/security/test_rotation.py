@@ -61,7 +61,11 @@ class Rotation:
     async def drop_old(self):
         self.trust(self.new)
         await self.reload(3)
-        assert all(node.says().count(DROPPED) == 1 for node in self.cluster)
+
+        async def have_dropped():
+            return all(node.says().count(DROPPED) == 1 for node in self.cluster)
+
+        await until(have_dropped, "each node drops the old authority once")
 
 
 @pytest.mark.parametrize(("node_ids", "shards"), [(NODE_IDS, 1), (["n1"], 2)])

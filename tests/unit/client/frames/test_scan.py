@@ -336,7 +336,7 @@ def test_columns_come_from_both_ends_or_from_the_schema(log: SyncClient) -> None
         log.scan(topic, format="json", schema={"at": "moment"})
 
 
-def test_written_frame_counts_as_a_retry(log: SyncClient) -> None:
+def test_commit_after_a_written_frame_passes_a_failed_result(log: SyncClient) -> None:
     source = topic_with(log, [b"1", b"2"])
     target = topic_with(log, [])
     closed = log.producer(target)
@@ -346,6 +346,7 @@ def test_written_frame_counts_as_a_retry(log: SyncClient) -> None:
             with pytest.raises(ProducerStopped):
                 closed.produce(b"first attempt")
             log.write_frame(target, frame_of_every_type())
+            records.commit()
     assert log.describe_group(source).partitions[0].offset == 2
 
 

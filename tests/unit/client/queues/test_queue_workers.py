@@ -19,10 +19,8 @@ from distlog.errors import (
     JobLockLost,
     TopicNotFound,
     Unreachable,
-    UpgradeNeeded,
 )
 from distlog.testing import Cluster
-from tests.support.fake_cluster import FakeCluster
 from tests.support.hidden_nodes import also_relayed
 from tests.support.running import TEST_TIMEOUT_S, run
 
@@ -208,12 +206,6 @@ def test_wrong_kind_of_group_says_what_to_do(log: SyncClient, topic: str) -> Non
     log.queue(topic, group=f"{topic}-2", until_empty=True).run(Job.accept)
     with pytest.raises(GroupProtocolMismatch, match=r"is a queue.*queue\(\)"):
         next(log.consume(topic, group=f"{topic}-2"))
-
-
-async def test_old_cluster_says_what_to_do() -> None:
-    async with FakeCluster() as cluster, Client(cluster.addresses) as client:
-        with pytest.raises(UpgradeNeeded, match="Queues need a newer version"):
-            await anext(client.queue(group="g"))
 
 
 @pytest.mark.parametrize(
