@@ -172,6 +172,12 @@ def test_console_works_under_a_prefix(proxy):
         new_topic_keeps_what_the_dialog_shows,
         back_works_after_the_skip_link,
         every_group_opens,
+    )
+
+
+def test_records_are_shown_under_a_prefix(proxy):
+    run(
+        proxy,
         hidden_bytes_are_visible,
         newest_are_those_of_all_partitions,
         open_transaction_is_named,

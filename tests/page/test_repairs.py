@@ -10,6 +10,7 @@ import csv
 import io
 import json
 import re
+import time
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
@@ -151,14 +152,21 @@ async def reset_shows_what_will_happen(world):
     await dialog.locator("[name=to]").select_option("offset")
     await expect(dialog.locator("pre")).to_have_count(0)
     await dialog.locator("[name=offset]").fill("5")
+    button = dialog.get_by_role("button", name="Reset")
+    # The time to read the first preview must be over.
+    await expect(button).to_be_enabled()
     await page.clock.install()
-    await page.clock.pause_at(await page.evaluate("Date.now()") / 1000 + 1)
-    await page.keyboard.press("Enter")
-    await expect(dialog.locator("pre")).to_have_text("visits:1  40 → 5")
-    await page.keyboard.press("Enter")
-    await expect(dialog.get_by_role("button", name="Reset")).to_be_disabled()
-    assert offsets(world.api, "stats") == ["40", "40", "17"]
-    await page.clock.resume()
+    try:
+        # A busy browser needs a while to get there, and the clock cannot go back.
+        await page.clock.pause_at(await page.evaluate("Date.now()") / 1000 + 60)
+        await page.keyboard.press("Enter")
+        await expect(dialog.locator("pre")).to_have_text("visits:1  40 → 5")
+        await page.keyboard.press("Enter")
+        await expect(button).to_be_disabled()
+        assert offsets(world.api, "stats") == ["40", "40", "17"]
+    finally:
+        await page.clock.resume()
+        await page.clock.set_system_time(time.time())
     await press(dialog, "Reset")
     await expect(world.toast).to_have_text("Reset 1 partition.")
     assert offsets(world.api, "stats") == ["40", "5", "17"]

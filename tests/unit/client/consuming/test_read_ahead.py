@@ -7,6 +7,7 @@ import pytest
 from distlog import Client
 from distlog.client.transport import read_ahead
 from distlog.client.transport.read_ahead import SLOT_COUNT_MIN, NoRoom, ReadAhead
+from tests.support.process_cluster import until
 
 LARGE_SIZE = 32 << 20
 
@@ -55,6 +56,9 @@ async def test_waiting_partitions_lose_no_record(distlog, monkeypatch, group, tu
         dropped.append(not is_kept)
         return is_kept
 
+    async def has_dropped():
+        return any(dropped)
+
     dropped = []
     original = read_ahead.Share.take
     monkeypatch.setattr(read_ahead.Share, "take", take)
@@ -66,7 +70,10 @@ async def test_waiting_partitions_lose_no_record(distlog, monkeypatch, group, tu
             for number in range(48):
                 await producer.produce(bytes(140_000), partition=number % 12)
         async with log.consume(distlog.topic, group=group, end="latest") as records:
-            found = [(record.partition, record.offset) async for record in records]
+            first = await anext(records)
+            # A program that keeps up would free each slot in time.
+            await until(has_dropped, "a stream finds no slot")
+            rest = [record async for record in records]
+    found = [(record.partition, record.offset) for record in (first, *rest)]
     by_partition = sorted(found, key=lambda each: each[0])
     assert by_partition == [(partition, offset) for partition in range(12) for offset in range(4)]
-    assert any(dropped)
