@@ -18,6 +18,23 @@ tests:
             exp_annotations:
               summary: "n1 does not respond"
               runbook: docs/operate/alerts.md#distlognodedown
+  - name: MemberGone
+    interval: 1m
+    input_series:
+      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n5"}', values: '0x30'}
+      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n4"}', values: '0x30'}
+      - {series: 'distlog_node_info{job="distlog", instance="n4", node_id="n4"}', values: '1x30'}
+      - {series: 'up{job="distlog", instance="n5"}', values: '0x14 stale'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: DistlogMemberGone
+      - eval_time: 27m
+        alertname: DistlogMemberGone
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, member: n5}
+            exp_annotations:
+              summary: "no node has a connection to n5, and it is no target of Prometheus"
+              runbook: docs/operate/alerts.md#distlogmembergone
   - name: NodeRestarts
     interval: 1m
     input_series:
@@ -627,23 +644,6 @@ tests:
             exp_annotations:
               summary: "a job of the queue forgotten has been due for more than 15 minutes"
               runbook: docs/operate/alerts.md#distlogqueuebacklogold
-  - name: MemberGone
-    interval: 1m
-    input_series:
-      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n5"}', values: '0x30'}
-      - {series: 'distlog_member_connected{job="distlog", instance="n1", member="n4"}', values: '0x30'}
-      - {series: 'distlog_node_info{job="distlog", instance="n4", node_id="n4"}', values: '1x30'}
-      - {series: 'up{job="distlog", instance="n5"}', values: '0x14 stale'}
-    alert_rule_test:
-      - eval_time: 14m
-        alertname: DistlogMemberGone
-      - eval_time: 27m
-        alertname: DistlogMemberGone
-        exp_alerts:
-          - exp_labels: {severity: warning, job: distlog, member: n5}
-            exp_annotations:
-              summary: "no node has a connection to n5, and it is no target of Prometheus"
-              runbook: docs/operate/alerts.md#distlogmembergone
   - name: InternalErrors
     interval: 1m
     input_series:

@@ -33,7 +33,7 @@ async def test_commands_reach_every_shard(make_cluster):
         assert "s1n2" not in await typed(f"cluster {action}", further)
     assert "there is no shard 2" in await typed("cluster status --shard 2", status=2)
     assert "--shard: is required" in await typed("cluster remove n1", further, 2)
-    assert "`distlog cluster remove --shard 1`" in await typed("doctor", further, 3)
+    assert "`distlog serve --shard 1 --join`" in await typed("doctor", further, 3)
     assert "s1n2 leads now" in await typed("cluster transfer-leadership --shard 1")
     await typed("cluster target 3 --shard 1")
     assert "belongs to shard 1" in await typed("cluster leave --shard 0", spare, 2)

@@ -41,7 +41,8 @@ def test_lag_decides_if_an_old_controller_reports_no_activity():
 def test_abandoned_queues_hide_no_live_one():
     def queue(name, *, age_ms=0, worker_count=0):
         waiting = 1 if age_ms else 0
-        return QueueSample(age_ms, 0, 0, waiting, 0, 0, False, worker_count, name).candidate(NOW_MS)
+        sample = QueueSample(age_ms, 0, 0, waiting, 0, 0, False, False, worker_count, name)
+        return sample.candidate(NOW_MS)
 
     abandoned = [queue(f"gone{each}", age_ms=2 * RECENT_MS) for each in range(100)]
     empty = [queue(f"empty{each}") for each in range(100)]

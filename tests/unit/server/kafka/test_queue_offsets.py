@@ -42,7 +42,13 @@ def test_mirror_sees_only_its_queues_and_topics():
         _, listing = await entries_of(client, QUEUE_PREFIX)
         assert [each.metadata for each in listing.values()] == ["mail"]
         _, entries = await entries_of(client, QUEUE_PREFIX + "mail")
-        expected = SourceQueue(False, {"share.delivery.count.limit": "3"}, {"orders": {0: 1}})
+        configs = {
+            "share.isolation.level": "read_committed",
+            "distlog.delays.enable": "true",
+            "errors.deadletterqueue.copy.record.enable": "true",
+            "share.delivery.count.limit": "3",
+        }
+        expected = SourceQueue(False, configs, {"orders": {0: 1}})
         assert queue_in(entries) == expected
         refused = (Code.GROUP_AUTHORIZATION_FAILED, {})
         assert await entries_of(client, QUEUE_PREFIX + "secret") == refused
