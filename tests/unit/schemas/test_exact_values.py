@@ -247,6 +247,6 @@ def test_protobuf_message_is_named_where_its_fields_do_not_tell_it():
 def test_primitive_takes_only_its_values(kind, fitting, refused, is_optional):
     schema = field_of(["null", kind] if is_optional else kind)
     assert [schema.read(schema.encode({"a": value}))["a"] for value in fitting] == fitting
-    for value in refused:
+    for value in refused if is_optional else [*refused, None]:
         with pytest.raises(SchemaMismatch, match=r"^a: "):
             schema.encode({"a": value})
