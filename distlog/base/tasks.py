@@ -22,11 +22,12 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from distlog.base.backoff import Backoff
-from distlog.errors import InternalError
+from distlog.errors import DistlogError, InternalError
 
 # The pauses before a harmless loop starts again.
 RESTART_DELAY_MIN_S = 1.0
 RESTART_DELAY_MAX_S = 60.0
+INCIDENT_ID_SIZE = 6
 FAILURE = "a background task has failed, and the node continues: please report the lines below"
 
 Result = TypeVar("Result")
@@ -43,6 +44,11 @@ def incident(error: BaseException, log: logging.Logger, incident_id: str) -> Int
     text = "internal error: please report it, with the lines below incident_id=%s"
     log.error(text, incident_id, exc_info=error)
     return InternalError(incident_id)
+
+
+def refusal_for(error: Exception, log: logging.Logger, incident_id: str) -> DistlogError:
+    """Return the answer to a request that has raised `error`.  Log the error of a bug."""
+    return error if isinstance(error, DistlogError) else incident(error, log, incident_id)
 
 
 def left_to_caller(_error: BaseException) -> None:

@@ -10,14 +10,13 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
-from distlog.base.tasks import log_failure
+from distlog.base.tasks import log_failure, refusal_for
 from distlog.base.throttle import Throttle
 from distlog.cluster.queues.dead_letter_targets import DeadLetterTargets
 from distlog.cluster.queues.dispatch import ONLY_FOR, Dispatcher
 from distlog.cluster.queues.last_errors import REASON_LENGTH_MAX, LastErrors
 from distlog.cluster.queues.record_cache import RecordCache
 from distlog.cluster.replica.attachment import Attachment
-from distlog.cluster.replica.delegation import refusal_for
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError

@@ -32,7 +32,7 @@ from starlette.types import Message, Receive, Scope, Send
 
 from distlog.api.status import CODES
 from distlog.base.shard_roles import CONTROLLER
-from distlog.base.tasks import incident
+from distlog.base.tasks import INCIDENT_ID_SIZE, incident
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S
 from distlog.errors import (
     DistlogError,
@@ -42,7 +42,6 @@ from distlog.errors import (
     ShuttingDown,
 )
 from distlog.server.common.deadlines import RETRY_DELAY_S
-from distlog.server.grpc.calls import INCIDENT_ID_SIZE
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.hosts import HostNames, host_problem
 from distlog.server.http.limits import ConsoleLimits, Quota

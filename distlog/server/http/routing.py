@@ -24,11 +24,10 @@ from starlette.types import Receive, Scope, Send
 
 from distlog import errors
 from distlog.api.status import CODES, shortened
-from distlog.base.tasks import incident
+from distlog.base.tasks import INCIDENT_ID_SIZE, refusal_for
 from distlog.base.texts import decode_text
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.server.common.gate import Access
-from distlog.server.grpc.calls import INCIDENT_ID_SIZE
 from distlog.server.http.gateway import Caller
 from distlog.server.http.limits import ConsoleLimits, Quota
 from distlog.server.http.schemas import Error
@@ -290,9 +289,8 @@ class EventStream(Response):
             await self._run(write)
             await write(b"", more_body=False)
         except Exception as error:
-            if not isinstance(error, DistlogError):
-                error = incident(error, logger, self._random_bytes(INCIDENT_ID_SIZE).hex())
-            await write(event("failure", error_body(error)), more_body=False)
+            refusal = refusal_for(error, logger, self._random_bytes(INCIDENT_ID_SIZE).hex())
+            await write(event("failure", error_body(refusal)), more_body=False)
 
 
 def event(name: str, data: Any, event_id: str = "") -> bytes:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from distlog.base.histogram import DURATIONS_S, Histogram
 from distlog.base.runtime import Clock, Worker
-from distlog.base.tasks import Tasks, incident
+from distlog.base.tasks import INCIDENT_ID_SIZE, Tasks, incident
 from distlog.base.throttle import Throttle
 from distlog.base.tracing.spans import Tracer
 from distlog.cluster.reads.tails import Watch
@@ -30,7 +30,6 @@ from distlog.state.kafka_producers import WINDOWS
 
 logger = logging.getLogger("distlog.kafka.listen")
 
-INCIDENT_ID_SIZE = 6
 CLIENT_ID_SIZE_LOGGED = 100
 # The minimum time between two log lines about closed connections, or about one missing feature.
 LOG_INTERVAL_S = 5.0
