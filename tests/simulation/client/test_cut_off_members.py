@@ -1,11 +1,12 @@
-"""A member that hears from no leader gives up its partitions, and an outage repeats nothing."""
+"""A member that hears from no leader gives up its partitions, and an outage loses nothing."""
 
 import asyncio
+from contextlib import suppress
 from random import Random
 
 import pytest
 
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, PartitionNotAssigned
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import simulated, wait_for_leader
@@ -97,6 +98,40 @@ async def test_outage_repeats_nothing(cluster, *, auto_commit, end):
         assert await client.consume("t", group="g", end="latest").take(1) == []
 
 
+@pytest.mark.parametrize("callback", ["on_revoked", "on_assigned", None])
+@pytest.mark.parametrize("uses_transactions", [False, True])
+@one_node
+async def test_discarded_work_comes_again_after_an_outage(cluster, *, callback, uses_transactions):
+    collected = []
+    saved = []
+    callbacks = {callback: lambda _: collected.clear()} if callback else {}
+
+    async def save(records):
+        if uses_transactions:
+            async with client.transaction(records) as transaction:
+                transaction.produce("t", b"result")
+        else:
+            await records.commit()
+        saved.extend(record.offset for record in collected)
+
+    async with client_of(cluster) as client:
+        await fill(client, 3)
+        async with client.consume("t", group="g", auto_commit=False, **callbacks) as records:
+            taken = await records.take(3)
+            collected.extend(taken)
+            cluster.kill_all()
+            assert await records.take(1, timeout_s=2 * SESSION_S) == []
+            await cluster.restart_all()
+            while len(saved) < 3:
+                taken = await records.take(3, timeout_s=3 * SESSION_S)
+                collected.extend(taken)
+                assert collected
+                with suppress(PartitionNotAssigned):
+                    await save(records)
+                collected.clear()
+    assert saved == [0, 1, 2]
+
+
 @one_node
 async def test_own_commit_still_raises_in_an_outage(cluster):
     async with client_of(cluster) as client:
@@ -142,6 +177,8 @@ async def test_outages_keep_records_and_callbacks_in_order(cluster, *, seed):
     async def revoked(partitions):
         assert owned >= partitions
         owned.difference_update(partitions)
+        with suppress(DistlogError):
+            await records.commit()
         await asyncio.sleep(random.choice([0, 3]))
 
     async def work(records):
