@@ -7,6 +7,8 @@ All nodes need the same file, and the operator must keep the files equal.  If a 
 invalid, the node keeps the last policy and logs the problem once.  A file without rules is invalid,
 too: a full disk or an editor can leave such a file, and everybody could then do everything.
 A file that cannot be read is tried again at each check, because the cause may pass.
+A change applies once two checks in a row have read the same text: the first half of a file that is
+still being written may hold permissions without their denials.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ NO_RULE = (
 )
 # Those of the policy and of the model.
 Stamps = tuple[FileStamp | None, FileStamp | None]
+Texts = tuple[bytes, str]
 
 
 class PolicyFile:
@@ -41,8 +44,10 @@ class PolicyFile:
         self._files = files
         self._policy_path = policy_path
         self._model_path = model_path
-        # The stamps of the files when they were last read, whether they were valid or not.
+        # The stamps of the files when they were last parsed, whether they were valid or not.
         self._stamps: Stamps | None = None
+        # The result of the last read.
+        self._texts: Texts | None = None
         # The files and the problem that the log has last reported.
         self._reported: tuple[Stamps, str] | None = None
         # The rules and the model in force, without the comments and blanks of the policy file.
@@ -53,10 +58,11 @@ class PolicyFile:
 
         Raises ConfigurationInvalid, which names the file, the line and the problem.
         """
-        stamps = self._file_stamps()
-        data = read_whole(self._files, POLICY_FLAG, self._policy_path).data
-        model = self._read_model() if self._model_path else ""
-        self._stamps = stamps
+        self._stamps = self._file_stamps()
+        self._texts = self._read()
+        return self._parse(*self._texts)
+
+    def _parse(self, data: bytes, model: str) -> Enforcer:
         rows = parse_rows(data, POLICY_FLAG, self._policy_path, own_model=bool(self._model_path))
         if not rows:
             raise ConfigurationInvalid(key=POLICY_FLAG, problem=f"{self._policy_path} {NO_RULE}")
@@ -73,12 +79,17 @@ class PolicyFile:
         return enforcer
 
     def refresh(self, authorizer: Authorizer) -> None:
-        """Apply the files if they have changed since the last time."""
+        """Apply the files if they have changed, and the check before has read the same."""
         stamps = self._file_stamps()
         if stamps == self._stamps:
             return
         try:
-            decider = self.load()
+            texts = self._read()
+            if texts != self._texts:
+                self._texts = texts
+                return
+            self._stamps = stamps
+            decider = self._parse(*texts)
         except ConfigurationInvalid as error:
             if self._reported != (stamps, str(error)):
                 self._reported = (stamps, str(error))
@@ -97,6 +108,10 @@ class PolicyFile:
             self._files.stamp(self._policy_path),
             self._files.stamp(self._model_path) if self._model_path else None,
         )
+
+    def _read(self) -> Texts:
+        data = read_whole(self._files, POLICY_FLAG, self._policy_path).data
+        return data, self._read_model() if self._model_path else ""
 
     def _read_model(self) -> str:
         try:

@@ -101,14 +101,39 @@ def test_missing_file_is_refused(tmp_path: Path) -> None:
         PolicyFile(DiskFileReader(), str(tmp_path / "policy.csv")).load()
 
 
+def check_twice(file: PolicyFile, authorizer: Authorizer) -> None:
+    file.refresh(authorizer)
+    file.refresh(authorizer)
+
+
+def test_half_written_file_is_not_applied(tmp_path: Path) -> None:
+    file, authorizer = read(tmp_path, TEXT)
+    with (tmp_path / "policy.csv").open("w") as stream:
+        for line in ("p, eve, *, consume", "p, root, *, *", "p, eve, bills, deny-consume"):
+            print(line, file=stream, flush=True)
+            file.refresh(authorizer)
+            assert not authorizer.is_allowed("eve", Action.CONSUME, "bills")
+    file.refresh(authorizer)
+    assert authorizer.is_allowed("eve", Action.CONSUME, "orders-1")
+
+
+def test_file_that_is_replaced_at_each_check_applies(tmp_path: Path) -> None:
+    file, authorizer = read(tmp_path, TEXT)
+    for _ in range(2):
+        (tmp_path / "next.csv").write_text("p, root, *, *\n")
+        (tmp_path / "next.csv").replace(tmp_path / "policy.csv")
+        file.refresh(authorizer)
+    assert not authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
+
+
 def test_only_changed_file_is_reloaded(tmp_path: Path) -> None:
     file, authorizer = read(tmp_path, TEXT)
     told: list[None] = []
     authorizer.changed.append(lambda: told.append(None))
-    file.refresh(authorizer)
+    check_twice(file, authorizer)
     assert told == []
     (tmp_path / "policy.csv").write_text(TEXT + "p, eve, bills, consume\n")
-    file.refresh(authorizer)
+    check_twice(file, authorizer)
     assert told == [None]
     assert authorizer.is_allowed("eve", Action.CONSUME, "bills")
 
@@ -137,7 +162,7 @@ def test_bad_reload_keeps_policy_and_logs_once(
     assert len(said) == 1
     assert "the node keeps the last policy" in said[0]
     path.write_text("p, eve, bills, consume\n")
-    file.refresh(authorizer)
+    check_twice(file, authorizer)
     assert authorizer.is_allowed("eve", Action.CONSUME, "bills")
 
 
@@ -167,12 +192,12 @@ def test_revocation_applies_after_failed_read(
     assert caplog.text.count("Too many open files") == 1
     assert authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
     files.failing_path = ""
-    file.refresh(authorizer)
+    check_twice(file, authorizer)
     assert not authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
 
 
 def test_changed_model_is_reloaded(tmp_path: Path) -> None:
     file, authorizer = read(tmp_path, TEXT, MODEL)
     (tmp_path / "model.conf").write_text(MODEL.replace('p.sub == "*"', 'r.sub == "eve"'))
-    file.refresh(authorizer)
+    check_twice(file, authorizer)
     assert authorizer.is_allowed("eve", Action.PRODUCE, "orders-1")
