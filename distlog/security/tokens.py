@@ -90,7 +90,7 @@ class Tokens:
             if not self.signing_key(token, header):
                 raise NotAuthenticated(mismatch)
             raise self._refusal(mismatch, claims)
-        await self._require_key(header.get("kid"), _time_of(claims, "iat") or 0)
+        await self._require_key(header.get("kid"), _time_of(claims, "iat"))
         # Another call may have checked the token while this one waited for the keys.
         if user := self.remembered(token):
             return user
@@ -147,7 +147,7 @@ class Tokens:
             found.append(f"{claim} {names_text(names)}" if names else f"no {claim}")
         return NotAuthenticated(f"{problem}. It has {'; '.join(found)}")
 
-    async def _require_key(self, key_id: str | None, issued_s: float) -> None:
+    async def _require_key(self, key_id: str | None, issued_s: float | None) -> None:
         keys = self.keys
         if keys.find(key_id):
             return
@@ -157,7 +157,9 @@ class Tokens:
             return
         # Clients give up after a refusal.
         # So refuse only if the last fetch began after the token was made.
-        made_by_ms = min(asked_at_ms, 1000 * (issued_s + CLOCK_SKEW_MAX_S))
+        made_by_ms: float = asked_at_ms
+        if issued_s is not None:
+            made_by_ms = min(made_by_ms, 1000 * (issued_s + CLOCK_SKEW_MAX_S))
         if keys.count and made_by_ms <= keys.fetched_at_ms:
             raise NotAuthenticated("the issuer does not publish the token's key")
         raise TokenKeyMissing(problem=NOT_FETCHED, retry_delay_s=RETRY_DELAY_S)

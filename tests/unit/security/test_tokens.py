@@ -248,6 +248,22 @@ async def test_forged_key_ids_cause_one_fetch_a_minute_and_refuse_no_new_key(clo
 
 
 @run_by(on_virtual_time)
+async def test_new_key_of_a_token_without_iat_outlasts_an_outage(clock):
+    issuer = Published(KEY)
+    tokens = tokens_of(clock, issuer)
+    await tokens.check(signed())
+    await pass_time(LOOKUP_PAUSE_S)
+    new = ECKey.generate_key(auto_kid=True)
+    issuer.keys = None
+    with pytest.raises(TokenKeyMissing):
+        await tokens.check(signed(new, iat=None))
+    await pass_time(LOOKUP_PAUSE_S)
+    issuer.keys = (KEY,)
+    with pytest.raises(NotAuthenticated, match="does not publish"):
+        await tokens.check(signed(new, iat=None))
+
+
+@run_by(on_virtual_time)
 async def test_fetch_that_began_before_a_rotation_refuses_no_new_key(clock):
     issuer = Published(KEY)
     new = ECKey.generate_key(auto_kid=True)
