@@ -18,6 +18,10 @@ from distlog.security.tls import Credentials
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.about import About
 
+# The nodes of a cluster without shards may differ in other flags.  A difference in these lets a
+# client do at one node what the others forbid.
+RULE_FLAGS = ("--acl-policy", "--allow-anonymous")
+
 
 class ProcessFacts:
     """The uptime, the disks and the last logged problems of a node's process."""
@@ -91,8 +95,9 @@ class Vitals:
             vitals.oidc_settings = str(tokens.settings)
             vitals.oidc_key_count = tokens.keys.count
             vitals.oidc_problem = tokens.keys.problem
-        if log.shards.is_sharded:
-            vitals.shared_settings.update(self.node.shared_settings())
+        for flag, text in self.node.shared_settings().items():
+            if log.shards.is_sharded or flag in RULE_FLAGS:
+                vitals.shared_settings[flag] = text
         replica = log.attached
         if replica is not None:
             state = replica.state_machine

@@ -668,3 +668,14 @@ async def test_healthy_deleted_group_and_renewed_certificate(watched, *, tmp_pat
     renew(days_left=7)
     await watched.minutes(12, lambda _: write(watched))
     await expect_silence(watched)
+
+
+@run_by(partial(watching, node_count=3))
+async def test_doctor_names_a_node_with_other_rules(watched):
+    odd = followers(watched.shards[0])[0]
+    for machine in watched.shards[0].used():
+        text = str(machine is odd)
+        machine.node.shared_settings = {"--acl-policy": text, "--kafka-listen": text}.copy
+    (finding,) = await watched.findings()
+    assert finding.subject == odd.node_id
+    assert finding.problem.endswith(" in --acl-policy.")
