@@ -64,9 +64,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         if last_run_at is None:
             self._claim(ClaimRun(entry.name, seen, self._text(entry.last_run_at) + START, self._id))
             return 0
-        # A crontab needs the zone's rules for summer time, and a claim has only an offset.
-        self._adopt(entry, last_run_at.astimezone(self.app.timezone), not seen.endswith(START))
         try:
+            # A crontab needs the zone of its `nowfun`, with the rules for summer time.
+            zone = entry.default_now().tzinfo or self.app.timezone
+            self._adopt(entry, last_run_at.astimezone(zone), not seen.endswith(START))
             is_due, pause_s = self.is_due(entry)
         except Exception:
             logger.exception("cannot tell when an entry is due name=%r", entry.name)

@@ -5,7 +5,7 @@ python django_beats.py BROKER_URL
 
 import sys
 import threading
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import django
 from celery import Celery
@@ -13,6 +13,7 @@ from celery.beat import Service
 from celery.signals import after_task_publish
 from django.conf import settings
 from django.core.management import call_command
+from django.db import OperationalError, connection
 from django.utils.timezone import now
 
 settings.configure(
@@ -91,9 +92,61 @@ def enabled_row_begins_anew():
     threading.Event().wait(3)
     change("paused", enabled=True)
     assert run(beat) == []
+    change("paused", enabled=False)
+
+
+def start_time_counts_until_the_first_run():
+    day = models.IntervalSchedule.objects.create(every=1, period="days")
+    change("daily", interval=day)
+    beat = start()
+    assert run(beat) == []
+    change("daily", start_time=now())
+    assert run(beat, start()) == ["daily"]
+
+
+def one_off_survives_its_database():
+    def refuse_updates(execute, statement, *arguments):
+        if statement.startswith("UPDATE"):
+            raise OperationalError
+        return execute(statement, *arguments)
+
+    past = models.ClockedSchedule.objects.create(clocked_time=now())
+    change("outage", clocked=past, one_off=True)
+    beat = start()
+    with connection.execute_wrapper(refuse_updates):
+        assert run(beat) == ["outage"]
+    beat.sync()
+    assert run(start()) == []
+
+
+def deployments_keep_the_first_interval():
+    app.conf.beat_schedule = {"deployed": {"task": "deployed", "schedule": 600}}
+    assert run(start()) == []
+    models.now = lambda: now() + timedelta(seconds=600)
+    beat = start()
+    # As if this beat had saved the row just now.
+    beat.schedule["deployed"].last_run_at = models.now()
+    assert run(beat).count("deployed") == 1
+    app.conf.beat_schedule = {}
+
+
+def repeated_hour_repeats_no_run():
+    models.PeriodicTask.objects.all().delete()
+    moment = datetime(2026, 10, 25, 0, 57, tzinfo=UTC)
+    models.now = lambda: moment
+    minute = models.IntervalSchedule.objects.create(every=1, period="minutes")
+    change("autumn", interval=minute, last_run_at=moment)
+    beat = start()
+    for _ in range(5):
+        moment += timedelta(minutes=1)
+        assert run(beat) == ["autumn"]
 
 
 one_off_runs_once_each_time_it_is_enabled()
 one_off_survives_its_winner()
 interval_is_shared()
 enabled_row_begins_anew()
+start_time_counts_until_the_first_run()
+one_off_survives_its_database()
+deployments_keep_the_first_interval()
+repeated_hour_repeats_no_run()

@@ -3,6 +3,7 @@
 import contextlib
 import json
 from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import pytest
 from celery import Celery, beat
@@ -96,6 +97,14 @@ def test_summer_time_changes_as_with_one_beat(beats, day):
                 expected.append(alone.reserve(entry).task)
         assert [headers["task"] for headers in beats.sent()] == expected
     assert set(expected) == set(times)
+
+
+def test_entry_keeps_its_own_zone(beats):
+    tokyo = ZoneInfo("Asia/Tokyo")
+    morning = crontab(0, 9, nowfun=lambda: beats.now.astimezone(tokyo))
+    scheduler = beats.start({"report": {"task": "report", "schedule": morning}})
+    # Before Celery 5.7, a crontab counts its hours in the zone of the last run.
+    assert scheduler.schedule["report"].last_run_at.tzinfo is tokyo
 
 
 def test_unsendable_run_stops_no_other(beats, caplog):
