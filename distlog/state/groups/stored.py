@@ -808,6 +808,14 @@ class GroupTable:
         is_default = not self.keeps_offsets and lifetime_ms == self._limits.abandoned_ms
         self.lifetime_ms = None if is_default else lifetime_ms
 
+    def restart_lifetimes(self, now_ms: int) -> None:
+        """Count the lifetime of all groups from this time, which may be after the last entry."""
+        for group in self._groups.values():
+            self._count_idle(group, -1)
+            group.used_ms = now_ms
+            group.keep_time()
+            self._count_idle(group, 1)
+
     def expire(self, names: Iterable[str], now_ms: int) -> None:
         """Delete each named group that has been idle for longer than its lifetime.
 
@@ -835,7 +843,8 @@ class GroupTable:
     def _put_last(self, group: _AppliedGroup, now_ms: int) -> None:
         """Move a changed group to the end of the table, and evict others to meet the limits."""
         own_name = group.stored.name
-        group.used_ms = now_ms
+        # After `restart_lifetimes` the row may be ahead, and a checkpoint would keep its time.
+        group.used_ms = max(now_ms, *TIME.unpack_from(group.row))
         self._groups[own_name] = group
         self._make_room(now_ms, spared=group)
         self._count_idle(group, 1)

@@ -13,6 +13,8 @@ from distlog.client.admin import routing_of
 from distlog.client.shard_admin import replace_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.member_name import MemberName
+from distlog.cluster.coordinators import group_lifetime
+from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
 from distlog.cluster.replica import leader_clock
 from distlog.cluster.shards import publisher
@@ -255,6 +257,23 @@ def test_restored_records_stay_for_one_more_period(shard_count, monkeypatch):
                     assert (await client.describe_topic(topic)).retention_age_ms == 20_000
 
     sharded(story, shard_count, node_count=1)
+
+
+def test_restored_offsets_stay_for_one_more_lifetime(monkeypatch):
+    monkeypatch.setattr(group_lifetime, "SWEEP_INTERVAL_S", 0.5)
+
+    async def story(shards):
+        groups = (await wait_for_leader(shards[0])).groups
+        await groups.lifetime.set(20_000)
+        await groups.offsets.commit("nightly", [NewOffset("default", 0, 0)])
+        repository = await back_up(shards)
+        await asyncio.sleep(30)
+        new = await restored(shards, repository)
+        for waited_s, kept in ((10, ["nightly"]), (20, [])):
+            await asyncio.sleep(waited_s)
+            assert new[0].leader().log.groups.names() == kept
+
+    sharded(story, 1, node_count=1)
 
 
 @pytest.mark.parametrize("has_store", [False, True])
