@@ -56,6 +56,8 @@ NAMED_KINDS = {GROUP: "group", TRANSACTION: "transactional id", SCHEMA: "schema 
 TOPIC = "topic:"
 TOPICS = TOPIC + ANY
 CLUSTER = "cluster:*"
+# Unasked, workers copy the failed jobs of TOPIC to TOPIC.dead.
+DEAD_LETTER_ENDINGS = re.compile(r"(?:\.dead)+")
 
 
 class Action(StrEnum):
@@ -111,6 +113,7 @@ class Denial:
         """Tell whether the denial covers an action on a resource.
 
         As in Kafka, a denial does not include `describe`.  It covers TOPICS if it covers any topic.
+        Whoever may not consume a topic may not consume its default dead-letter topic either.
         """
         includes_it = action is Action.CREATE and self.action == Action.ADMINISTER
         if self.action not in (action, ANY) and not includes_it:
@@ -121,7 +124,12 @@ class Denial:
         if resource == TOPICS:
             return pattern.startswith(TOPIC)
         name = qualified(resource)
-        return name.startswith(pattern[:-1]) if pattern.endswith(ANY) else name == pattern
+        if pattern.endswith(ANY):
+            return name.startswith(pattern[:-1])
+        if name == pattern:
+            return True
+        is_read = action is Action.CONSUME and name.startswith(TOPIC)
+        return is_read and bool(DEAD_LETTER_ENDINGS.fullmatch(name.removeprefix(pattern)))
 
 
 @dataclass(frozen=True, slots=True, order=True)

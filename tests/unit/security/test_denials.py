@@ -47,6 +47,12 @@ def authorizer(*lines: str, administrators: tuple[str, ...] = ()) -> Authorizer:
         ("cluster:*", "*", "pay", ""),
         ("*", "consume", "group:pay", "consume"),
         ("*", "describe", "*", "describe"),
+        # Workers copy failed jobs there.
+        ("pay", "*", "pay.dead", "consume"),
+        ("pay", "consume", "pay.dead.dead", "consume"),
+        ("pay", "consume", "pay.deadlines", ""),
+        ("pay.dead", "consume", "pay", ""),
+        ("group:pay", "consume", "group:pay.dead", ""),
         # A backup needs all topics.
         ("pay", "consume", "topic:*", "consume"),
         ("group:pay", "consume", "topic:*", ""),
