@@ -20,7 +20,6 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, TypeVar, cast
 
-from distlog.base.runtime import Clock
 from distlog.base.stalls import Stalls
 from distlog.base.throttle import Throttle
 from distlog.cluster.coordinators.group_commits import CommitQueue
@@ -36,6 +35,7 @@ from distlog.cluster.coordinators.group_progress import (
     PartitionProgress,
     progress_of,
 )
+from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.replica import Replica
 from distlog.errors import (
     DistlogError,
@@ -171,7 +171,7 @@ class GroupCoordinator:
     def __init__(
         self,
         *,
-        clock: Clock,
+        clock: LeaderClock,
         propose: Callable[[Command], asyncio.Future[Any]],
         execute: Callable[[Callable[[], Command]], Awaitable[Any]],
         confirmed_refusal: Callable[[DistlogError], Awaitable[DistlogError]],

@@ -261,6 +261,7 @@ def test_restored_records_stay_for_one_more_period(shard_count, monkeypatch):
 
 def test_restored_offsets_stay_for_one_more_lifetime(monkeypatch):
     monkeypatch.setattr(group_lifetime, "SWEEP_INTERVAL_S", 0.5)
+    monkeypatch.setattr(leader_clock, "DISTRUST_S", 1.0)
 
     async def story(shards):
         groups = (await wait_for_leader(shards[0])).groups
