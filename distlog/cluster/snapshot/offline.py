@@ -187,6 +187,11 @@ def identity_at(disk: Disk, path: str) -> DirectoryIdentity | None:
         return directory.identity_of(_backups(disk, path))
 
 
+def has_former_identity(disk: Disk, path: str) -> bool:
+    """Tell whether `rejoin` or `recover` has set a directory's node.json aside."""
+    return any(disk.exists(f"{backup}/{IDENTITY_NAME}") for backup in _backups(disk, path))
+
+
 def _backups(disk: Disk, path: str) -> list[str]:
     """Return the existing backups, the newest first."""
     names = [name for name in disk.list_directory(path) if name.startswith(BACKUP_PREFIX)]

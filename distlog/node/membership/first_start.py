@@ -1,7 +1,8 @@
 """Keeps an empty node from forming a second cluster in the place of a member whose disk is gone.
 
 Members dial a missing member until it is removed, so the empty node only has to listen.  It learns
-nothing if the other members are down, or cannot reach it.
+nothing if the other members are down, or cannot reach it.  Nobody dials a removed member, but its
+directory shows that `distlog cluster rejoin` has prepared it.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from distlog.base.disk import Disk
+from distlog.cluster.snapshot.offline import has_former_identity
 from distlog.cluster.transport.handshake import Hello
 from distlog.cluster.transport.network import PeerEvents, PeerNetwork
 from distlog.errors import AddressUnavailable, ConfigurationInvalid, PeerRefused
@@ -19,6 +22,17 @@ logger = logging.getLogger("distlog.membership.first_start")
 
 # The wait, as a multiple of `redial_delay_max_s`.  The longest delay between dials is 1.25 times.
 WAIT_FACTOR = 1.5
+
+
+def require_no_rejoin(disk: Disk, path: str) -> None:
+    """Raise ConfigurationInvalid if the directory was prepared to join its cluster again."""
+    if has_former_identity(disk, path):
+        problem = (
+            f"`distlog cluster rejoin` has prepared {path} for a new member, so this node would "
+            "form a second cluster: start it with --join HOST:PORT, without --bootstrap. To begin "
+            "anew, use an empty directory"
+        )
+        raise ConfigurationInvalid("--data-dir", problem)
 
 
 async def require_unclaimed(

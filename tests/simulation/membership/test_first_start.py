@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from distlog.cluster.snapshot.offline import force_new_cluster
+from distlog.cluster.snapshot.offline import force_new_cluster, rejoin
 from distlog.errors import AddressUnavailable, ConfigurationInvalid
 from tests.simulation.member_changes import join, remove, voters
 from tests.simulation.membership.formation import unstarted
@@ -89,6 +89,20 @@ async def test_removed_member_may_begin_anew(cluster: SimulatedCluster) -> None:
     cluster.kill_all()
     # The invariants hold for one cluster only.
     cluster.failures.clear()
+
+
+@run_by(simulated, is_fixed=False)
+async def test_rejoining_node_forms_nothing_with_its_old_flags(cluster: SimulatedCluster) -> None:
+    first = await grown(cluster)
+    first.crash()
+    rejoin(first.disk, "data", random=Random(1), now="20260131T120000Z", progress=lambda _: None)
+    cluster.watch.add(first.name)
+    await remove(cluster, "n1")
+    with pytest.raises(ConfigurationInvalid, match=r"second cluster.*--join"):
+        await first.start()
+    first.crash()
+    await join(cluster, "n1")
+    await settled(cluster, 1)
 
 
 @run_by(simulated, is_fixed=False)
