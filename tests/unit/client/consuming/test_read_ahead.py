@@ -6,8 +6,10 @@ import pytest
 
 from distlog import Client
 from distlog.client.consuming import backlogs
+from distlog.client.consuming.partition_reader import PartitionReader
 from distlog.client.transport import read_ahead
 from distlog.client.transport.read_ahead import SLOT_COUNT_MIN, SLOT_SIZE, NoRoom, ReadAhead
+from distlog.client.transport.shards import KnownShards
 from distlog.errors import Unreachable
 from tests.support.process_cluster import until
 
@@ -126,3 +128,19 @@ async def test_unknown_backlog_loses_no_record(distlog, monkeypatch, takes, grou
     monkeypatch.setattr(read_ahead, "TURN_S", turn_s)
     # A program that keeps up would free each slot in time.
     await read_backlog(distlog, group, pause=lambda: until(has_dropped, "a stream finds no slot"))
+
+
+async def test_silent_shard_keeps_no_room(distlog, monkeypatch, takes):
+    async def open_last(reader, backlog_end):
+        opening.add(reader.partition)
+        if len(opening) == 12:
+            all_are_opening.set()
+        await all_are_opening.wait()
+        return await original(reader, backlog_end)
+
+    opening = set()
+    all_are_opening = asyncio.Event()
+    original = PartitionReader._open
+    monkeypatch.setattr(PartitionReader, "_open", open_last)
+    monkeypatch.setattr(KnownShards, "seems_down", lambda *_: True)
+    await read_backlog(distlog, None, pause=lambda: asyncio.sleep(0))
