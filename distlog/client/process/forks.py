@@ -29,7 +29,7 @@ import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 from weakref import WeakSet
@@ -42,6 +42,9 @@ SUPPORT_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
 GRPC_THREADS = (b"event_engine", b"grpc")
 # Since Linux 4.14, a child gets zeros in memory that has this advice.
 MADV_WIPEONFORK = 18
+# How long a new connection waits for a fork.  A signal handler may interrupt that fork's hooks, and
+# wait for the connection.
+LOCK_TIMEOUT_S = 2.0
 
 
 class Forked(Protocol):
@@ -126,16 +129,14 @@ class Forks:
             raise ClientForked
         self._has_used_grpcio = True
         # Groups and workers connect in threads of their own.
-        with self.lock:
-            if SUPPORT_VARIABLE in os.environ:
-                yield
-                return
-            os.environ[SUPPORT_VARIABLE] = "0"
-            try:
-                yield
-            finally:
+        with ExitStack() as stack:
+            if self.lock.acquire(timeout=LOCK_TIMEOUT_S):
+                stack.callback(self.lock.release)
+            if SUPPORT_VARIABLE not in os.environ:
+                os.environ[SUPPORT_VARIABLE] = "0"
                 # Child programs must not inherit the variable.
-                del os.environ[SUPPORT_VARIABLE]
+                stack.callback(os.environ.pop, SUPPORT_VARIABLE, None)
+            yield
 
     def _before_fork(self) -> None:
         self.lock.acquire()

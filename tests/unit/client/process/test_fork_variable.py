@@ -3,6 +3,7 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
+from distlog.client.process import forks
 from distlog.client.process.forks import FORKS, SUPPORT_VARIABLE
 
 
@@ -18,3 +19,15 @@ def test_threads_connect_at_once(monkeypatch):
     with ThreadPoolExecutor(4) as threads:
         assert set(threads.map(connect, range(1000))) == {"0"}
     assert SUPPORT_VARIABLE not in os.environ
+
+
+def test_connection_outwaits_an_interrupted_fork(monkeypatch):
+    def connect():
+        with FORKS.beginning():
+            return os.environ[forks.SUPPORT_VARIABLE]
+
+    monkeypatch.setattr(forks, "LOCK_TIMEOUT_S", 0)
+    monkeypatch.delenv(forks.SUPPORT_VARIABLE, raising=False)
+    with ThreadPoolExecutor() as pool, FORKS.lock:
+        assert pool.submit(connect).result(timeout=20) == "0"
+    assert forks.SUPPORT_VARIABLE not in os.environ
