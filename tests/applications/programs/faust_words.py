@@ -3,6 +3,7 @@
 import sys
 
 import faust
+from faust.transport.drivers.aiokafka import AIOKafkaConsumerThread
 
 addresses, state_directory, guarantee = sys.argv[1:]
 
@@ -43,6 +44,14 @@ async def hold_input(*_, **__):
     application.consumer.stop_flow()
     await application.consumer.wait_for_stopped_flow()
 
+
+# With exactly_once, Faust takes the end of a table's changelog from the last fetch.  If none has
+# been answered yet, it begins with an empty table.  This asks the broker instead.
+async def ask_for_ends(thread, partitions):
+    return await thread._ensure_consumer().end_offsets(partitions)
+
+
+AIOKafkaConsumerThread._highwaters = ask_for_ends
 
 sys.argv[1:] = ["worker", "--loglevel", "info"]
 application.main()
