@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from distlog.errors import DistlogError, PartitionNotAssigned
+from distlog.errors import DistlogError
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import simulated, wait_for_leader
@@ -85,51 +85,84 @@ async def test_outage_repeats_nothing(cluster, *, auto_commit, end):
             cluster.kill_all()
             await asyncio.sleep(OUTAGE_S)
             # The member has received all records, but takes none after its session.
-            count = len(member.events) - 2
+            revoked, assigned = (["revoked"], ["assigned"]) if auto_commit else ([], [])
+            count = len(member.events) - 1 - len(revoked)
             assert count in (3, 4)
-            assert member.events == ["assigned", *range(count), "revoked"]
+            assert member.events == ["assigned", *range(count), *revoked]
             member.events.clear()
             await cluster.restart_all()
             await asyncio.sleep(3 * SESSION_S)
-            assert member.events[: 7 - count] == ["assigned", *range(count, 6)]
+            expected = [*assigned, *range(count, 6)]
+            assert member.events[: len(expected)] == expected
             assert working.done() == bool(end)
             member.records.stop()
             await working
         assert await client.consume("t", group="g", end="latest").take(1) == []
 
 
-@pytest.mark.parametrize("callback", ["on_revoked", "on_assigned", None])
+@pytest.mark.parametrize("reaction", ["logs", "discards", "saves"])
 @pytest.mark.parametrize("uses_transactions", [False, True])
 @one_node
-async def test_discarded_work_comes_again_after_an_outage(cluster, *, callback, uses_transactions):
+async def test_collected_work_is_saved_once(cluster, *, reaction, uses_transactions):
     collected = []
     saved = []
-    callbacks = {callback: lambda _: collected.clear()} if callback else {}
 
-    async def save(records):
+    async def save():
         if uses_transactions:
             async with client.transaction(records) as transaction:
-                transaction.produce("t", b"result")
+                transaction.produce("results", b"result")
         else:
+            await client.produce("results", b"result")
             await records.commit()
         saved.extend(record.offset for record in collected)
+        collected.clear()
+
+    async def react(_):
+        if reaction == "discards":
+            collected.clear()
+        elif reaction == "saves" and collected:
+            await save()
 
     async with client_of(cluster) as client:
+        await client.create_topic("results")
+        # One partition stays idle.
+        await client.create_topic("t", partition_count=2)
         await fill(client, 3)
-        async with client.consume("t", group="g", auto_commit=False, **callbacks) as records:
-            taken = await records.take(3)
-            collected.extend(taken)
+        async with client.consume(
+            "t", group="g", auto_commit=False, on_assigned=react, on_revoked=react
+        ) as records:
+            collected.extend(await records.take(3))
             cluster.kill_all()
-            assert await records.take(1, timeout_s=2 * SESSION_S) == []
+            assert await records.take(1, timeout_s=OUTAGE_S) == []
+            assert not records.assignment
             await cluster.restart_all()
-            while len(saved) < 3:
-                taken = await records.take(3, timeout_s=3 * SESSION_S)
-                collected.extend(taken)
-                assert collected
-                with suppress(PartitionNotAssigned):
-                    await save(records)
-                collected.clear()
-    assert saved == [0, 1, 2]
+            await fill(client, 1)
+            collected.extend(await records.take(9, timeout_s=3 * SESSION_S))
+            await save()
+    assert saved == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@one_node
+async def test_on_revoked_waits_for_the_leader_only_with_uncommitted_work(cluster, *, is_committed):
+    is_offline = False
+    async with client_of(cluster, lambda: is_offline) as client, client_of(cluster) as other:
+        await fill(other, 1)
+        first, second = Member(client, auto_commit=False), Member(other)
+        async with first.records, asyncio.TaskGroup() as tasks:
+            await first.records.take(1)
+            if is_committed:
+                await first.records.commit()
+            tasks.create_task(first.work())
+            is_offline = True
+            tasks.create_task(second.work())
+            await asyncio.sleep(3 * SESSION_S)
+            assert ("revoked" in first.events) == is_committed
+            is_offline = False
+            await asyncio.sleep(SESSION_S)
+            assert first.events == ["assigned", "revoked"]
+            first.records.stop()
+            second.records.stop()
 
 
 @one_node
@@ -137,13 +170,15 @@ async def test_own_commit_still_raises_in_an_outage(cluster):
     async with client_of(cluster) as client:
         await fill(client, 1)
         member = Member(client, auto_commit=False)
-        async with member.records as records:
-            await records.take(1)
-            cluster.kill_all()
-            assert await records.take(1, timeout_s=2 * SESSION_S) == []
-            with pytest.raises(DistlogError):
-                await records.commit()
-        assert member.events == ["assigned", "revoked"]
+        records = member.records
+        await records.take(1)
+        cluster.kill_all()
+        assert await records.take(1, timeout_s=2 * SESSION_S) == []
+        with pytest.raises(DistlogError):
+            await records.commit()
+        # No later commit can replace that of the last `on_revoked`.
+        with pytest.raises(DistlogError):
+            await records.close()
 
 
 @run_by(simulated)
@@ -168,6 +203,7 @@ async def test_outages_keep_records_and_callbacks_in_order(cluster, *, seed):
     count = 30
     seen = {partition: [] for partition in range(3)}
     owned = set()
+    commits = random.choice([True, False])
 
     async def assigned(partitions):
         assert owned.isdisjoint(partitions)
@@ -177,8 +213,9 @@ async def test_outages_keep_records_and_callbacks_in_order(cluster, *, seed):
     async def revoked(partitions):
         assert owned >= partitions
         owned.difference_update(partitions)
-        with suppress(DistlogError):
-            await records.commit()
+        if commits:
+            with suppress(DistlogError):
+                await records.commit()
         await asyncio.sleep(random.choice([0, 3]))
 
     async def work(records):
