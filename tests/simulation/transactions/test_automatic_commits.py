@@ -76,6 +76,30 @@ async def test_later_inputs_wait_for_their_transaction(cluster):
         assert await offsets_left(client) == [4, 5]
 
 
+@pytest.mark.parametrize("pause_s", [0, 2])
+@pytest.mark.parametrize(
+    ("auto_commit", "transaction_count", "warning_count"),
+    [(True, 1, 1), (True, INPUT_COUNT, 0), (False, 1, 0)],
+)
+@one_node
+async def test_inputs_outside_transactions_are_logged(
+    cluster, *, auto_commit, transaction_count, warning_count, pause_s, caplog
+):
+    async with client_of(cluster) as client:
+        await fill(client)
+        await client.add_partitions("in", partition_count=2)
+        async with client.consume(
+            "in", group="g", end="latest", auto_commit=auto_commit
+        ) as records:
+            async for record in records:
+                await asyncio.sleep(pause_s)
+                if record.offset < transaction_count:
+                    await transact(client, records)
+            if pause_s:
+                assert caplog.text.count("ended automatic commits") == warning_count
+    assert caplog.text.count("ended automatic commits") == warning_count
+
+
 @one_node
 async def test_inputs_of_a_moved_partition_still_get_their_transaction(cluster, *, caplog):
     async with client_of(cluster) as client, client_of(cluster) as other:
