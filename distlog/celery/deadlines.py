@@ -6,9 +6,11 @@ share a deadline.  Workers and beats have none, because Celery drops what they c
 
 from __future__ import annotations
 
+import inspect
 import math
 import sys
 import time
+import traceback
 from contextvars import ContextVar
 from typing import Any
 
@@ -19,8 +21,8 @@ from distlog.celery.settings import DEFAULT_RETRY_POLICY
 
 # A link notices the deadline up to a second late, and `delay()` must raise within 20 s.
 SEND_TIMEOUT_S = 18.0
-# kombu pauses for less than this between two attempts.
-PAUSE_MAX_S = 3.0
+# The function that fires `before_task_publish`, and then sends the task, is in this module.
+SENDING_MODULE = "celery.app.amqp"
 
 # The deadline of the send in this thread or greenlet, on the monotonic clock.
 DEADLINE_S: ContextVar[float] = ContextVar("distlog_send_deadline_s", default=math.inf)
@@ -38,11 +40,13 @@ def end_send(**_: Any) -> None:
     DEADLINE_S.set(math.inf)
 
 
-def send_deadline_s() -> float:
-    """Return the deadline for a request that begins now; infinity if it has none."""
-    deadline_s = DEADLINE_S.get()
+def is_send_overdue() -> bool:
+    """Tell whether the caller is part of a send whose deadline has passed."""
+    if time.monotonic() <= DEADLINE_S.get():
+        return False
     # Celery has no signal for a send that has failed, so its deadline may be left.
-    return deadline_s if time.monotonic() < deadline_s + PAUSE_MAX_S else math.inf
+    callers = traceback.walk_stack(inspect.currentframe())
+    return any(frame.f_globals.get("__name__") == SENDING_MODULE for frame, _ in callers)
 
 
 def _is_worker_or_beat() -> bool:

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from kombu.exceptions import OperationalError
+from kombu.exceptions import EncodeError, OperationalError
 
 from benchmarks.harness.cluster import HOST
 from benchmarks.harness.relays import Relays
@@ -82,6 +82,18 @@ def test_attempts_of_a_send_share_a_deadline(tmp_path, monkeypatch, backend):
 
 
 @pytest.mark.sampled
+def test_deadline_of_a_failed_send_ends_no_later_call(tmp_path, monkeypatch, distlog_broker_url):
+    monkeypatch.setattr(deadlines, "WORKERS", [])
+    with Project(tmp_path, distlog_broker_url) as project:
+        project.send("note", "first")
+        with monkeypatch.context() as patch:
+            patch.setattr(deadlines, "SEND_TIMEOUT_S", 0)
+            with pytest.raises(EncodeError):
+                project.send("note", object())
+        project.app.control.revoke("unknown")
+        project.send("note", "second")
+
+
 @pytest.mark.parametrize("keeps_its_name", [True, False])
 def test_programs_follow_a_replaced_broker(tmp_path, caplog, keeps_its_name):
     """The URL names a relay, as with a container.  The node may announce another address."""

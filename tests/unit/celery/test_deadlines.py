@@ -23,7 +23,7 @@ def sender(monkeypatch):
 
 def has_deadline(policy=POLICY):
     deadlines.begin_send(retry_policy=dict(policy))
-    return deadlines.send_deadline_s() < math.inf
+    return deadlines.DEADLINE_S.get() < math.inf
 
 
 def test_only_the_default_policy_has_a_deadline():
@@ -46,11 +46,6 @@ def test_only_an_eager_task_has_a_deadline(monkeypatch, is_eager):
     task = SimpleNamespace(request=SimpleNamespace(is_eager=is_eager))
     monkeypatch.setattr(deadlines, "current_app", SimpleNamespace(current_worker_task=task))
     assert has_deadline() == is_eager
-
-
-def test_deadline_of_a_failed_send_lapses(monkeypatch):
-    monkeypatch.setattr(deadlines, "SEND_TIMEOUT_S", -deadlines.PAUSE_MAX_S)
-    assert not has_deadline()
 
 
 def test_configured_waits_count():
