@@ -144,7 +144,7 @@ class CallbackThread:
 
         Returns False once any callback has run for `stuck_s`.
         """
-        if not (origin.has_callbacks and self.waiting):
+        if not (origin.has_callbacks and self.waiting) or self.is_current:
             return True
         # A copy, because other threads change the queue.
         own = (each for each in reversed(self.waiting.copy()) if each.is_from(origin, serial))

@@ -70,6 +70,26 @@ def test_calls_leave_other_producers_callbacks(log, distlog, monkeypatch):
     assert len(called) == 2000
 
 
+def test_callback_that_produces_searches_no_queue(log, distlog, monkeypatch):
+    def forward(_):
+        producer.produce(b"forwarded")
+
+    def is_from(*_):
+        searchers.add(threading.current_thread())
+        return True
+
+    for module in "process.callback_thread", "sync.sync_producer":
+        monkeypatch.setattr(f"distlog.client.{module}.WAITING_COUNT_MAX", 10)
+    monkeypatch.setattr("distlog.client.producing.sync_future.SyncRecordFuture.is_from", is_from)
+    searchers = set()
+    with log.producer(distlog.topic, linger_s=600) as producer:
+        for _ in range(100):
+            producer.produce(b"").add_done_callback(forward)
+        producer.flush()
+    assert producer.acknowledged_count == 200
+    assert searchers <= {threading.current_thread()}
+
+
 def test_nowait_takes_records_up_to_the_memory_size(log, distlog):
     with log.producer(distlog.topic, memory_size=8 << 20) as producer:
         distlog.pause()
