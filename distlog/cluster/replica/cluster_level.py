@@ -21,11 +21,19 @@ from distlog.state.machine import StateMachine
 class ClusterLevel:
     """One node's view of the cluster level."""
 
-    def __init__(self, raft: Raft, state: StateMachine, common_level: Callable[[], int]) -> None:
-        """`common_level` returns the highest level that all members of this shard know."""
+    def __init__(
+        self, raft: Raft, state: StateMachine, common_level: Callable[[], int], is_data_shard: bool
+    ) -> None:
+        """Create the view.
+
+        Args:
+            common_level: Returns the highest level that all members of this shard know.
+            is_data_shard: From the node's settings.  The state learns it only from the controller.
+        """
         self._raft = raft
         self._state = state
         self._common_level = common_level
+        self._is_data_shard = is_data_shard
         # The level that this node has last proposed, and the term in which it did.
         self._proposed = 0
         self._proposed_term = 0
@@ -49,8 +57,8 @@ class ClusterLevel:
             raft.propose(payload, lambda _result, _failure: None)
 
     def _possible(self) -> int:
-        shards = self._state.shards
-        if shards.is_data_shard:
+        if self._is_data_shard:
             return BASE_LEVEL
+        shards = self._state.shards
         others = [shards.by_number[number].level for number in shards.metadata_logs]
         return max(BASE_LEVEL, min([self._common_level(), *others]))
