@@ -7,7 +7,7 @@ All nodes need the same file, and the operator must keep the files equal.  If a 
 invalid, the node keeps the last policy and logs the problem once.  A file without rules is invalid,
 too: a full disk or an editor can leave such a file, and everybody could then do everything.
 A file that cannot be read is tried again at each check, because the cause may pass.
-A change applies once two checks in a row have read the same text: the first half of a file that is
+A change applies once two checks in a row have read the same rules: the first half of a file that is
 still being written may hold permissions without their denials.
 """
 
@@ -46,8 +46,8 @@ class PolicyFile:
         self._model_path = model_path
         # The stamps of the files when they were last parsed, whether they were valid or not.
         self._stamps: Stamps | None = None
-        # The result of the last read.
-        self._texts: Texts | None = None
+        # The lines that the last read has found; see `_rule_lines`.
+        self._lines: set[bytes] = set()
         # The files and the problem that the log has last reported.
         self._reported: tuple[Stamps, str] | None = None
         # The rules and the model in force, without the comments and blanks of the policy file.
@@ -59,8 +59,9 @@ class PolicyFile:
         Raises ConfigurationInvalid, which names the file, the line and the problem.
         """
         self._stamps = self._file_stamps()
-        self._texts = self._read()
-        return self._parse(*self._texts)
+        texts = self._read()
+        self._lines = _rule_lines(*texts)
+        return self._parse(*texts)
 
     def _parse(self, data: bytes, model: str) -> Enforcer:
         rows = parse_rows(data, POLICY_FLAG, self._policy_path, own_model=bool(self._model_path))
@@ -85,8 +86,8 @@ class PolicyFile:
             return
         try:
             texts = self._read()
-            if texts != self._texts:
-                self._texts = texts
+            if (lines := _rule_lines(*texts)) != self._lines:
+                self._lines = lines
                 return
             self._stamps = stamps
             decider = self._parse(*texts)
@@ -118,6 +119,12 @@ class PolicyFile:
             return decode_text(read_whole(self._files, MODEL_FLAG, self._model_path).data)
         except ValueError as error:
             raise ConfigurationInvalid(MODEL_FLAG, f"{self._model_path}: {error}") from None
+
+
+def _rule_lines(data: bytes, model: str) -> set[bytes]:
+    """Return what stays the same if a generator writes a new date, or another order of rules."""
+    rules = {line for line in data.splitlines() if not line.lstrip().startswith(b"#")}
+    return rules | {model.encode()}
 
 
 def policy_of(rows: Sequence[tuple[int, Sequence[str]]], path: str) -> Policy:

@@ -119,8 +119,10 @@ def test_half_written_file_is_not_applied(tmp_path: Path) -> None:
 
 def test_file_that_is_replaced_at_each_check_applies(tmp_path: Path) -> None:
     file, authorizer = read(tmp_path, TEXT)
-    for _ in range(2):
-        (tmp_path / "next.csv").write_text("p, root, *, *\n")
+    rules = ["p, root, *, *", "p, bob, bills, consume"]
+    for run in range(2):
+        rules.reverse()
+        (tmp_path / "next.csv").write_text("\n".join([f"# Run {run}", *rules]))
         (tmp_path / "next.csv").replace(tmp_path / "policy.csv")
         file.refresh(authorizer)
     assert not authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
