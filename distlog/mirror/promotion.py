@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from distlog.api.log.v1.log_pb2 import QueueSummary
+from distlog.base.dead_letter_name import DEAD_ENDING
 from distlog.base.display import count_text, names_text, time_text
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
@@ -338,7 +339,7 @@ async def _with_dead_letter_topics(
         else:
             if dead := configs.get(DEAD_LETTER_TOPIC):
                 # A new copy has no topics yet, but the default name tells its topic.
-                queues[queue.name] = queue.topics or [dead.removesuffix(".dead")], dead
+                queues[queue.name] = queue.topics or [dead.removesuffix(DEAD_ENDING)], dead
     # Another queue may read a dead-letter topic.
     while added := {dead for read, dead in queues.values() if found.intersection(read)} - found:
         report.say(f"dead-letter topics of the selected queues: {names_text(sorted(added))}")

@@ -26,6 +26,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
+from distlog.base.dead_letter_name import DEAD_ENDING
 from distlog.errors import InvalidRequest
 from distlog.security.subject import (
     ANONYMOUS,
@@ -56,8 +57,7 @@ NAMED_KINDS = {GROUP: "group", TRANSACTION: "transactional id", SCHEMA: "schema 
 TOPIC = "topic:"
 TOPICS = TOPIC + ANY
 CLUSTER = "cluster:*"
-# Unasked, workers copy the failed jobs of TOPIC to TOPIC.dead.
-DEAD_LETTER_ENDINGS = re.compile(r"(?:\.dead)+")
+DEAD_LETTER_ENDINGS = re.compile(f"(?:{re.escape(DEAD_ENDING)})+")
 
 
 class Action(StrEnum):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
+from distlog.base.dead_letter_name import DEAD_ENDING
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, TopicExists
@@ -45,7 +46,7 @@ async def provide_dead_letters(
     """
     if not _needs_topic(log, name, topics):
         return
-    target = f"{topics[0]}.dead"
+    target = topics[0] + DEAD_ENDING
     if target in topics or not TOPIC.fullmatch(target):
         return
     with contextlib.suppress(DistlogError):

@@ -22,6 +22,7 @@ import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 
+from distlog.base.dead_letter_name import DEAD_ENDING
 from distlog.base.queue_pause import PAUSED
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, InvalidRequest
@@ -62,7 +63,7 @@ async def offer_configs(
     has_others = not set(known) <= set(topics)
     if has_others and (conflicts := _conflicts(present, configs)):
         await check_hidden(access, Operation.READ_RECORDS, known)
-        is_default = configs.get(DEAD_LETTER_TOPIC) == f"{topics[0]}.dead"
+        is_default = configs.get(DEAD_LETTER_TOPIC) == topics[0] + DEAD_ENDING
         if is_default and present.get(DEAD_LETTER_TOPIC) not in (None, *topics):
             conflicts.pop(DEAD_LETTER_TOPIC, None)
         if ORDERED in conflicts or (conflicts and not set(topics) <= set(known)):
