@@ -21,8 +21,10 @@ from distlog.celery.settings import DEFAULT_RETRY_POLICY
 
 # A link notices the deadline up to a second late, and `delay()` must raise within 20 s.
 SEND_TIMEOUT_S = 18.0
-# The function that fires `before_task_publish`, and then sends the task, is in this module.
-SENDING_MODULE = "celery.app.amqp"
+# Celery's function that fires `before_task_publish`, and then sends the task.
+SENDER = ("celery.app.amqp", "send_task_message")
+# Celery's function that calls the receivers of a signal.  Their requests are no part of the send.
+DISPATCHER = ("celery.utils.dispatch.signal", "send")
 
 # The deadline of the send in this thread or greenlet, on the monotonic clock.
 DEADLINE_S: ContextVar[float] = ContextVar("distlog_send_deadline_s", default=math.inf)
@@ -45,8 +47,11 @@ def is_send_overdue() -> bool:
     if time.monotonic() <= DEADLINE_S.get():
         return False
     # Celery has no signal for a send that has failed, so its deadline may be left.
-    callers = traceback.walk_stack(inspect.currentframe())
-    return any(frame.f_globals.get("__name__") == SENDING_MODULE for frame, _ in callers)
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        caller = (frame.f_globals.get("__name__"), frame.f_code.co_name)
+        if caller in (SENDER, DISPATCHER):
+            return caller == SENDER
+    return False
 
 
 def _is_worker_or_beat() -> bool:

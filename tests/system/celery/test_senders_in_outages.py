@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from celery.signals import before_task_publish
 from kombu.exceptions import EncodeError, OperationalError
 
 from benchmarks.harness.cluster import HOST
@@ -81,9 +82,14 @@ def test_attempts_of_a_send_share_a_deadline(tmp_path, monkeypatch, backend):
             assert task_id.encode() in [job.key for job in log.consume(project.queue, end="latest")]
 
 
-@pytest.mark.sampled
 def test_deadline_of_a_failed_send_ends_no_later_call(tmp_path, monkeypatch, distlog_broker_url):
     monkeypatch.setattr(deadlines, "WORKERS", [])
+    revoked = []
+
+    def revoke(**_):
+        project.app.control.revoke("unknown")
+        revoked.append("unknown")
+
     with Project(tmp_path, distlog_broker_url) as project:
         project.send("note", "first")
         with monkeypatch.context() as patch:
@@ -91,9 +97,19 @@ def test_deadline_of_a_failed_send_ends_no_later_call(tmp_path, monkeypatch, dis
             with pytest.raises(EncodeError):
                 project.send("note", object())
         project.app.control.revoke("unknown")
-        project.send("note", "second")
+        assert project.app.control.purge() == 1
+        # A program connects its receivers before Celery loads the transport.
+        before_task_publish.disconnect(deadlines.begin_send)
+        before_task_publish.connect(revoke)
+        before_task_publish.connect(deadlines.begin_send)
+        try:
+            project.send("note", "second")
+        finally:
+            before_task_publish.disconnect(revoke)
+        assert revoked == ["unknown"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("keeps_its_name", [True, False])
 def test_programs_follow_a_replaced_broker(tmp_path, caplog, keeps_its_name):
     """The URL names a relay, as with a container.  The node may announce another address."""
