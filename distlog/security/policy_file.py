@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 
 from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid, InvalidRequest
@@ -123,6 +124,9 @@ class PolicyFile:
 
 def _rule_lines(data: bytes, model: str) -> set[bytes]:
     """Return what stays the same if a generator writes a new date, or another order of rules."""
+    # A byte-order mark would hide a comment.  `_parse` reports an invalid encoding.
+    with suppress(ValueError):
+        data = decode_text(data).encode()
     rules = {line for line in data.splitlines() if not line.lstrip().startswith(b"#")}
     return rules | {model.encode()}
 

@@ -117,12 +117,13 @@ def test_half_written_file_is_not_applied(tmp_path: Path) -> None:
     assert authorizer.is_allowed("eve", Action.CONSUME, "orders-1")
 
 
-def test_file_that_is_replaced_at_each_check_applies(tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_file_that_is_replaced_at_each_check_applies(tmp_path: Path, encoding: str) -> None:
     file, authorizer = read(tmp_path, TEXT)
     rules = ["p, root, *, *", "p, bob, bills, consume"]
     for run in range(2):
         rules.reverse()
-        (tmp_path / "next.csv").write_text("\n".join([f"# Run {run}", *rules]))
+        (tmp_path / "next.csv").write_text("\n".join([f"# Run {run}", *rules]), encoding)
         (tmp_path / "next.csv").replace(tmp_path / "policy.csv")
         file.refresh(authorizer)
     assert not authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
