@@ -112,6 +112,8 @@ def rejoin(
         move(disk, directory.checkpoint_path, f"{backup}/checkpoint")
         journal_backup = directory.set_journal_aside(backup, journal_dir)
         incoming = Incoming(disk, directory.incoming_path, directory.topics_path)
+        # Even without segments, this directory keeps the node from forming a cluster by itself.
+        disk.make_directory(incoming.path)
         staged = _stage_all(disk, incoming, directory.topics_path, progress)
         move(disk, directory.topics_path, f"{backup}/topics")
         shard = identity.shard if identity is not None else 0

@@ -17,6 +17,7 @@ from distlog.cluster.transport.network import PeerEvents, PeerNetwork
 from distlog.errors import AddressUnavailable, ConfigurationInvalid, PeerRefused
 from distlog.node.membership.formation import NO_MEMBER
 from distlog.node.settings import NodeInterfaces, NodeSettings
+from distlog.storage.data_directory import DataDirectory
 
 logger = logging.getLogger("distlog.membership.first_start")
 
@@ -24,9 +25,11 @@ logger = logging.getLogger("distlog.membership.first_start")
 WAIT_FACTOR = 1.5
 
 
-def require_no_rejoin(disk: Disk, path: str) -> None:
-    """Raise ConfigurationInvalid if the directory was prepared to join its cluster again."""
-    if has_former_identity(disk, path):
+def require_no_rejoin(disk: Disk, directory: DataDirectory) -> None:
+    """Raise ConfigurationInvalid if a directory without a cluster was prepared to join its own."""
+    path = directory.path
+    # The runbook for a full disk deletes the backup, but `incoming` stays.
+    if has_former_identity(disk, path) or disk.exists(directory.incoming_path):
         problem = (
             f"`distlog cluster rejoin` has prepared {path} for a new member, so this node would "
             "form a second cluster: start it with --join HOST:PORT, without --bootstrap. To begin "

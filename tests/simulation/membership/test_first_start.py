@@ -91,11 +91,17 @@ async def test_removed_member_may_begin_anew(cluster: SimulatedCluster) -> None:
     cluster.failures.clear()
 
 
+@pytest.mark.parametrize("keeps_backup", [True, False])
 @run_by(simulated, is_fixed=False)
-async def test_rejoining_node_forms_nothing_with_its_old_flags(cluster: SimulatedCluster) -> None:
+async def test_rejoining_node_forms_nothing_with_its_old_flags(
+    cluster: SimulatedCluster, *, keeps_backup: bool
+) -> None:
     first = await grown(cluster)
     first.crash()
     rejoin(first.disk, "data", random=Random(1), now="20260131T120000Z", progress=lambda _: None)
+    if not keeps_backup:
+        # The runbook for a full disk deletes the backup before the start.
+        first.disk.remove("data/backup-20260131T120000Z/node.json")
     cluster.watch.add(first.name)
     await remove(cluster, "n1")
     with pytest.raises(ConfigurationInvalid, match=r"second cluster.*--join"):
