@@ -8,7 +8,8 @@ invalid, the node keeps the last policy and logs the problem once.  A file witho
 too: a full disk or an editor can leave such a file, and everybody could then do everything.
 A file that cannot be read is tried again at each check, because the cause may pass.
 A change applies once two checks in a row have read the same rules: the first half of a file that is
-still being written may hold permissions without their denials.
+still being written may hold permissions without their denials.  A file that never rests applies
+after CHANGING_COUNT_MAX checks, or its revocations would never count.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ NO_RULE = (
     "has no rule: begin with `p, NAME, *, administer`, or leave the flag out to allow everything "
     "to everybody"
 )
+CHANGING_COUNT_MAX = 10
 # Those of the policy and of the model.
 Stamps = tuple[FileStamp | None, FileStamp | None]
 Texts = tuple[bytes, str]
@@ -49,6 +51,8 @@ class PolicyFile:
         self._stamps: Stamps | None = None
         # The lines that the last read has found; see `_rule_lines`.
         self._lines: set[bytes] = set()
+        # How many checks in a row have read other lines than the check before.
+        self._changing_count = 0
         # The files and the problem that the log has last reported.
         self._reported: tuple[Stamps, str] | None = None
         # The rules and the model in force, without the comments and blanks of the policy file.
@@ -81,15 +85,15 @@ class PolicyFile:
         return enforcer
 
     def refresh(self, authorizer: Authorizer) -> None:
-        """Apply the files if they have changed, and the check before has read the same."""
+        """Apply the files if they have changed, and seem complete."""
         stamps = self._file_stamps()
         if stamps == self._stamps:
             return
         try:
             texts = self._read()
-            if (lines := _rule_lines(*texts)) != self._lines:
-                self._lines = lines
+            if self._should_wait(_rule_lines(*texts)):
                 return
+            self._changing_count = 0
             self._stamps = stamps
             decider = self._parse(*texts)
         except ConfigurationInvalid as error:
@@ -104,6 +108,21 @@ class PolicyFile:
         self._reported = None
         authorizer.replace(decider)
         logger.info("the policy file was reloaded path=%s", self._policy_path)
+
+    def _should_wait(self, lines: set[bytes]) -> bool:
+        """Note what a check has read, and tell whether a writer may still be at work."""
+        if lines == self._lines:
+            return False
+        self._lines = lines
+        self._changing_count += 1
+        if self._changing_count < CHANGING_COUNT_MAX:
+            return True
+        logger.warning(
+            "the policy file changes at every check, so the node applies it as it is: write "
+            "another file, and rename that path=%s",
+            self._policy_path,
+        )
+        return False
 
     def _file_stamps(self) -> Stamps:
         return (

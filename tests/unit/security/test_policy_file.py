@@ -129,6 +129,20 @@ def test_file_that_is_replaced_at_each_check_applies(tmp_path: Path, encoding: s
     assert not authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
 
 
+def test_file_whose_rules_never_rest_applies_late(tmp_path: Path, caplog) -> None:
+    file, authorizer = read(tmp_path, TEXT)
+    applied = []
+    for check in range(1, 26):
+        (tmp_path / "next.csv").write_text(f"p, root, *, *\np, job-{check}, bills, consume")
+        (tmp_path / "next.csv").replace(tmp_path / "policy.csv")
+        file.refresh(authorizer)
+        if authorizer.is_allowed(f"job-{check}", Action.CONSUME, "bills"):
+            applied.append(check)
+    assert applied == [10, 20]
+    assert not authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
+    assert caplog.text.count("changes at every check") == 2
+
+
 def test_only_changed_file_is_reloaded(tmp_path: Path) -> None:
     file, authorizer = read(tmp_path, TEXT)
     told: list[None] = []
