@@ -1,8 +1,8 @@
 # `make up` starts three nodes, `make test` runs the tests, and `make help` lists all targets.
-# They need only Python 3.11 or newer with pip.  Each target installs its dependencies into .venv.
+# They need only Python 3.14 or newer with pip.  Each target installs its dependencies into .venv.
 
-# Prefer the system's Python if it has pip: distributions optimize their build, and pyenv does not.
-PYTHON ?= $(shell /usr/bin/python3.11 -c 'import pip' 2>/dev/null && echo /usr/bin/python3.11 || command -v python3.11 || command -v python3)
+# Prefer the version of .python-version, for which every library of the tests has a wheel.
+PYTHON ?= $(shell command -v python3.14 || command -v python3.15 || command -v python3)
 VENV := .venv
 BIN := $(VENV)/bin
 # Exact versions and hashes for development and CI.  Users get the version ranges in pyproject.toml.
@@ -13,9 +13,9 @@ INSTALL := PYTHONWARNINGS=ignore $(BIN)/python -m pip install --quiet --disable-
     --only-binary :all: --no-binary pysyncobj --no-build-isolation
 # The stamp of an installation lists the packages, so that deploy/prepare_venv.py notices when some are removed.
 LIST_PACKAGES := ls $(VENV)/lib/*/site-packages | grep dist-info
-# RESOLVE writes one lock file for Python 3.11 and newer.  Without --upgrade, it keeps the locked versions.
+# RESOLVE writes one lock file for Python 3.14 and newer.  Without --upgrade, it keeps the locked versions.
 UV := $(VENV)/uv/bin/uv
-RESOLVE := UV_PYTHON_DOWNLOADS=never $(UV) --quiet pip compile pyproject.toml --extra dev --universal --python-version 3.11 \
+RESOLVE := UV_PYTHON_DOWNLOADS=never $(UV) --quiet pip compile pyproject.toml --extra dev --universal --python-version 3.14 \
     --generate-hashes --custom-compile-command 'make lock' --output-file
 # The linter and the type checker of the console's page.  `make check-page WRITE=--write` formats it.
 PAGE_TOOLS := $(VENV)/page/node_modules/.bin
@@ -108,7 +108,7 @@ test-replication: $(VENV)/installed-dev ## run the specification of replication,
 	@exec python -m pytest tests/replication -m quick --verbose
 
 test-linearizable: $(VENV)/installed-dev ## let Porcupine judge three real nodes under faults, in under a minute; RUNS=20 repeats it; needs Go
-	@command -v go >/dev/null || { echo "there is no go on the PATH: install Go 1.22 or newer, which builds the checker"; exit 1; }
+	@command -v go >/dev/null || { echo "there is no go on the PATH: install Go 1.27 or newer, which builds the checker"; exit 1; }
 	@exec python -m pytest tests/linearizable --seeds $(RUNS) --first-seed $(FIRST_SEED)
 
 test-fast: $(VENV)/installed-dev ## run only the unit tests of `make test`
@@ -117,7 +117,7 @@ test-fast: $(VENV)/installed-dev ## run only the unit tests of `make test`
 test-rest: $(VENV)/installed-dev ## run the other tests of CI; TESTS=tests/page selects
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick and not full'
 
-test-python: ## run the short tests of the client and the fixtures on PYTHON=python3.14, in a separate environment
+test-python: ## run the short tests of the client and the fixtures on PYTHON=python3.15, in a separate environment
 	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/other-python TESTS="$(IN_WORKERS) $(CLIENT_TESTS) -m 'not slow and not full'"
 
 test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make test-rest`
@@ -313,7 +313,7 @@ clean: down ## delete .venv, build output, caches, and the data of the three nod
 
 # The recipe always runs, but it touches its target only after a change.
 $(VENV)/usable: FORCE
-	@test -n "$(PYTHON)" || { echo "there is no python3 here: install Python 3.11 or newer"; exit 1; }
+	@test -n "$(PYTHON)" || { echo "there is no python3 here: install Python 3.14 or newer"; exit 1; }
 	@$(PYTHON) deploy/prepare_venv.py $(VENV)
 
 $(VENV)/setuptools: $(LOCK) $(VENV)/usable
@@ -346,4 +346,4 @@ $(PAGE_TOOLS): tests/page/package.json | $(VENV)/usable
 	@touch $@
 
 $(UV): | $(VENV)/usable
-	@$(INSTALL) --target $(VENV)/uv 'uv>=0.13,<0.14'
+	@$(INSTALL) --target $(VENV)/uv 'uv>=0.14,<0.15'

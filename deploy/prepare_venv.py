@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-VERSION_MIN = (3, 11)
+VERSION_MIN = (3, 14)
 # After an installation, make lists the installed packages in one of these files.
 STAMPS = ("setuptools", "installed", "installed-dev")
 # The directories that belong to Python.  Others hold tools for the tests, and survive a rebuild.
@@ -48,7 +48,7 @@ def programs_start(venv: Path) -> bool:
 
 def create(venv: Path, message: str) -> None:
     if sys.version_info < VERSION_MIN:
-        sys.exit("distlog needs Python 3.11 or newer: make PYTHON=python3.x")
+        sys.exit("distlog needs Python 3.14 or newer: make PYTHON=python3.x")
     print(message)
     if (venv / "pyvenv.cfg").exists():
         for name in PYTHON_DIRECTORIES:

@@ -91,18 +91,6 @@ DROPPED_FIELDS = {
     "DescribeConfigsResourceResult.read_only": Field("is_default", "bool", 0, 0),
 }
 
-# Kafka 4.4 has one version more than kio for these APIs.  It appends these fields to structures.
-NEWEST_VERSIONS = {"ApiVersions": 5, "DeleteGroups": 3}
-NEWEST_FIELDS = {
-    "ApiVersionsRequest": (
-        Field("cluster_id", "string", 5, 5, is_nullable=True, default=None),
-        Field("node_id", "int32", 5, 5, default=-1),
-    ),
-    "DeletableGroupResult": (
-        Field("error_message", "string", 3, 3, is_nullable=True, default=None),
-    ),
-}
-
 # kio's own types, and Kafka's types for them.  kio drops the suffix _ms from the names of times.
 TIMES = {"timedelta_i32": "int32", "timedelta_i64": "int64", "datetime_i64": "int64"}
 KINDS = {**TIMES, "error_code": "int16", "records": "bytes"}
@@ -243,13 +231,6 @@ def module(key: int) -> str:
     flexible_from = next((each for each in versions if requests[each].__flexible__), "NEVER")
     request = structures_of(requests)
     response = structures_of(responses)
-    if NEWEST_VERSIONS.get(name, last) > last:
-        for structure, fields in chain(request.items(), response.items()):
-            for field in fields:
-                if field.last == last:
-                    field.last += 1
-            fields += NEWEST_FIELDS.get(structure, ())
-        last += 1
     # Kafka gives some structures of a request and its response the same name.
     renamed = {each: f"Request{each}" for each in request if each in response}
     request = {renamed.get(each, each): fields for each, fields in request.items()}

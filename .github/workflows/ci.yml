@@ -15,7 +15,7 @@ jobs:
     # .ci/install installs Debian 12's packages as root.  The tests mount file systems and create
     # namespaces, and an init process must reap the children of the processes that they kill.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4

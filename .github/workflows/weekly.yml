@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 240
     # The same container as in ci.yml.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4

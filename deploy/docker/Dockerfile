@@ -3,9 +3,9 @@
 #     docker build --file deploy/docker/Dockerfile --tag distlog .
 #     docker run --rm distlog --version
 #
-# The tests run with Python 3.11 on Debian 12.  Both stages need the same base, because the virtual environment of the first stage links to
+# The tests run with Python 3.14 on Debian 12.  Both stages need the same base, because the virtual environment of the first stage links to
 # the interpreter's path.
-ARG BASE=docker.io/library/python:3.11-slim-bookworm
+ARG BASE=docker.io/library/python:3.14-slim-bookworm
 
 FROM ${BASE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1

@@ -36,7 +36,7 @@ UuidOf = Callable[[str], bytes]
 def kio_versions(api: Api[Any, Any]) -> range:
     """Return the versions that a node serves and kio knows.
 
-    `tests/compat/kafka_parity` checks the older and newer versions.
+    `tests/compat/kafka_parity` checks the older versions.
     """
     known = schema_name_map[api_key_map[api.key]]
     return range(max(api.first, min(known)), min(api.last, max(known)) + 1)

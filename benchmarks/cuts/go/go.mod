@@ -1,8 +1,8 @@
 module steady
 
-go 1.24
+go 1.27
 
 require (
-	github.com/IBM/sarama v1.62.0
-	github.com/twmb/franz-go v1.22.3
+	github.com/IBM/sarama v1.63.0
+	github.com/twmb/franz-go v1.22.6
 )

@@ -146,7 +146,8 @@ async def consumer_group_describe(c: Conversation) -> None:
     producer = await with_producer(c)
     await c.call("AddOffsetsToTxn", 1, **producer, group_id="$c")
     for case, member_id, epoch in (("later epoch", "a", 99), ("unknown member", "x", 1)):
-        sender = producer | {"group_id": "$c", "member_id": member_id, "generation_id": epoch}
+        member = {"group_id": "$c", "member_id": member_id, "generation_id_or_member_epoch": epoch}
+        sender = producer | member
         c.compare(f"stage {case}", await c.call("TxnOffsetCommit", 3, **committing(one) | sender))
     for state in ("with a member", "empty"):
         for version in (5, 6):

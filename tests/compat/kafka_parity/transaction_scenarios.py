@@ -94,8 +94,9 @@ async def txn_offset_commit(c: Conversation) -> None:
         await c.ask(case, **stranger, **committing({"$t": [0]}))
     if c.version >= 3:
         values = producer | committing({"$t": [0]}, 2) | member
+        values["generation_id_or_member_epoch"] = values.pop("generation_id")
         await c.ask("member", **values)
-        await c.ask("other generation", **values | {"generation_id": 9})
+        await c.ask("other generation", **values | {"generation_id_or_member_epoch": 9})
         await c.ask("unknown member", **values | {"member_id": "no"})
     await compare_offsets("staged", require_stable=False)
     await compare_offsets("unstable", require_stable=True)

@@ -30,7 +30,6 @@ async def streams_group_heartbeat(
         member_id="",
         member_epoch=0,
         heartbeat_interval_ms=0,
-        acceptable_recovery_lag=0,
         task_offset_interval_ms=0,
         endpoint_information_epoch=0,
     )

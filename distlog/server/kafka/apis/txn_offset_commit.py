@@ -84,7 +84,7 @@ async def _stage(
             offsets,
             member_id=body.member_id,
             instance_id=body.group_instance_id or "",
-            generation=body.generation_id,
+            generation=body.generation_id_or_member_epoch,
             any_offset=True,
         )
     except MemberRefused as error:

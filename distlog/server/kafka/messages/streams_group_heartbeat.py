@@ -205,12 +205,14 @@ class StreamsGroupHeartbeatResponse(Message, frozen=True, kw_only=True):
     member_id: str
     member_epoch: int
     heartbeat_interval_ms: int
-    acceptable_recovery_lag: int
+    acceptable_recovery_lag_legacy: int = 0
     task_offset_interval_ms: int
+    acceptable_recovery_lag: int = -1
     status: Array[Status] | None = ()
     active_tasks: Array[TaskIds] | None = ()
     standby_tasks: Array[TaskIds] | None = ()
     warmup_tasks: Array[TaskIds] | None = ()
+    topology_description_required: bool = False
     endpoint_information_epoch: int
     partitions_by_user_endpoint: Array[EndpointToPartitions] | None = ()
 
@@ -221,15 +223,17 @@ class StreamsGroupHeartbeatResponse(Message, frozen=True, kw_only=True):
         Field("member_id", "string"),
         Field("member_epoch", "int32"),
         Field("heartbeat_interval_ms", "int32"),
-        Field("acceptable_recovery_lag", "int32"),
+        Field("acceptable_recovery_lag_legacy", "int32", last=0),
         Field("task_offset_interval_ms", "int32"),
+        Field("acceptable_recovery_lag", "int64", first=1),
         Field("status", Status, is_array=True, is_nullable=True),
         Field("active_tasks", TaskIds, is_array=True, is_nullable=True),
         Field("standby_tasks", TaskIds, is_array=True, is_nullable=True),
         Field("warmup_tasks", TaskIds, is_array=True, is_nullable=True),
+        Field("topology_description_required", "bool", first=1),
         Field("endpoint_information_epoch", "int32"),
         Field("partitions_by_user_endpoint", EndpointToPartitions, is_array=True, is_nullable=True),
     )
 
 
-STREAMS_GROUP_HEARTBEAT = Schema(88, "StreamsGroupHeartbeat", 0, 0, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse)
+STREAMS_GROUP_HEARTBEAT = Schema(88, "StreamsGroupHeartbeat", 1, 0, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse)

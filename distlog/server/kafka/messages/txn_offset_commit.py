@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from distlog.server.kafka.wire.schema import Array, Field, Message, Schema
+from distlog.server.kafka.wire.schema import ZERO_UUID, Array, Field, Message, Schema
 
 
 class TxnOffsetCommitRequestPartition(Message, frozen=True):
@@ -23,11 +23,13 @@ class TxnOffsetCommitRequestPartition(Message, frozen=True):
 
 
 class TxnOffsetCommitRequestTopic(Message, frozen=True):
+    topic_id: bytes
     name: str
     partitions: Sequence[TxnOffsetCommitRequestPartition]
 
     FIELDS = (
-        Field("name", "string"),
+        Field("topic_id", "uuid", first=6, default=ZERO_UUID),
+        Field("name", "string", last=5, default=""),
         Field("partitions", TxnOffsetCommitRequestPartition, is_array=True),
     )
 
@@ -37,7 +39,7 @@ class TxnOffsetCommitRequest(Message, frozen=True):
     group_id: str
     producer_id: int
     producer_epoch: int
-    generation_id: int
+    generation_id_or_member_epoch: int
     member_id: str
     group_instance_id: str | None
     topics: Sequence[TxnOffsetCommitRequestTopic]
@@ -47,7 +49,7 @@ class TxnOffsetCommitRequest(Message, frozen=True):
         Field("group_id", "string"),
         Field("producer_id", "int64"),
         Field("producer_epoch", "int16"),
-        Field("generation_id", "int32", first=3, default=-1),
+        Field("generation_id_or_member_epoch", "int32", first=3, default=-1),
         Field("member_id", "string", first=3, default=""),
         Field("group_instance_id", "string", first=3, is_nullable=True),
         Field("topics", TxnOffsetCommitRequestTopic, is_array=True),
@@ -65,11 +67,13 @@ class TxnOffsetCommitResponsePartition(Message, frozen=True, kw_only=True):
 
 
 class TxnOffsetCommitResponseTopic(Message, frozen=True, kw_only=True):
-    name: str
+    topic_id: bytes = ZERO_UUID
+    name: str = ""
     partitions: Array[TxnOffsetCommitResponsePartition] = ()
 
     FIELDS = (
-        Field("name", "string"),
+        Field("topic_id", "uuid", first=6),
+        Field("name", "string", last=5),
         Field("partitions", TxnOffsetCommitResponsePartition, is_array=True),
     )
 
@@ -84,4 +88,4 @@ class TxnOffsetCommitResponse(Message, frozen=True, kw_only=True):
     )
 
 
-TXN_OFFSET_COMMIT = Schema(28, "TxnOffsetCommit", 5, 3, TxnOffsetCommitRequest, TxnOffsetCommitResponse)
+TXN_OFFSET_COMMIT = Schema(28, "TxnOffsetCommit", 6, 3, TxnOffsetCommitRequest, TxnOffsetCommitResponse)

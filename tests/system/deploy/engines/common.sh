@@ -21,7 +21,7 @@ daemon() { "$@" > "/engines/logs/$1.log" 2>&1 3>&- & }
 
 # Start Docker with a stand-in for the base image, so that it pulls nothing.
 start_docker() {
-  local base=docker.io/library/python:3.11-slim-bookworm wheels
+  local base=docker.io/library/python:3.14-slim-bookworm wheels
   daemon dockerd --ip6tables=false
   within 60 docker info
   wheels=$(ls /engines/guest/wheels | md5sum | cut -c-12)

@@ -6,7 +6,7 @@ start_docker
 manual "docker build --file deploy/docker/Dockerfile --tag REGISTRY/distlog:$VERSION ."
 old_image=registry.test/distlog:$(sed -n 's/^appVersion: "\(.*\)"/\1/p' /engines/old/deploy/helm/distlog/Chart.yaml)
 docker build --file /engines/old/deploy/docker/Dockerfile --tag "$old_image" /engines/old
-printf 'FROM python:3.11-slim-bookworm\nENTRYPOINT ["sleep", "infinity"]\n' | docker build --tag registry.test/pause:1 -
+printf 'FROM python:3.14-slim-bookworm\nENTRYPOINT ["sleep", "infinity"]\n' | docker build --tag registry.test/pause:1 -
 
 cd /engines/scratch; mkdir cni
 # One certificate serves as authority, server and client.

@@ -13,7 +13,7 @@ lacks=()
 for program in debootstrap micromamba unshare ip git; do
   command -v $program > /dev/null || lacks+=("the program $program")
 done
-"$PYTHON" -V | grep -q ' 3\.11\.' || lacks+=("Python 3.11, to choose the image's wheels")
+"$PYTHON" -V | grep -q ' 3\.14\.' || lacks+=("Python 3.14, to choose the image's wheels")
 [ -w /sys/fs/cgroup/memory ] && [ -w /sys/fs/cgroup/systemd ] || lacks+=("writable cgroups of version 1")
 unshare --net --mount --pid --uts --ipc --cgroup --fork true 2> /dev/null || lacks+=("the right to create namespaces")
 grep -qw overlay /proc/filesystems || lacks+=("the kernel module overlay")

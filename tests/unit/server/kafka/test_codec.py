@@ -80,11 +80,7 @@ def _is_default(structure: Any) -> bool:
 @pytest.mark.slow
 def test_codec_agrees_with_kio(schema: Schema[Any, Any]) -> None:
     random = Random(schema.key)
-    last = kio_versions(schema)[-1]
-    if schema.name in ("ApiVersions", "DeleteGroups"):
-        # These APIs have one more version than kio knows.  Kafka itself judges that version.
-        last += 1
-    assert schema.last == last
+    assert schema.last == kio_versions(schema)[-1]
     for version in kio_versions(schema) * SAMPLE_COUNT:
         is_flexible = version >= schema.flexible_from
         request = random_message(load_request_schema(schema.key, version), random)
