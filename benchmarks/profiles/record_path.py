@@ -66,8 +66,8 @@ CALL = 0
 RETURN = 1
 # The field of a function, in that output, that holds the position at which a call starts.
 START = 3
-# Python 3.12 and later run comprehensions inside their function.
-PARTS_OF_FUNCTIONS = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>")
+# A generator expression has a frame of its own, but belongs to its function.
+PARTS_OF_FUNCTIONS = ("<genexpr>",)
 TIMEOUT_S = 10.0
 
 

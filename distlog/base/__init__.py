@@ -9,12 +9,12 @@
     lazy_numpy                NumPy, imported at its first use
     tcp_counters              the kernel's byte counters of a gRPC channel
     unread_bytes              whether the reader of a pipe has taken all bytes
-    https                     the same checks of certificates on every version of Python
+    https                     the checks of HTTPS servers' certificates
     backoff, token_bucket     pauses that double; rates with a burst
     throttle                  limits how often a warning is logged
     tracing, histogram        spans and distributions
     tasks                     the owner of background tasks, and the fates of their errors
-    addresses, flags, garbage, listeners, stalls, texts, task_group, threads, version
+    addresses, concurrency, flags, garbage, listeners, stalls, texts, threads, version
 
 The code of a cluster reaches the machine through these interfaces, so the simulation can replace
 them.  pyproject.toml lists the files that use the machine directly.

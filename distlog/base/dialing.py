@@ -80,7 +80,7 @@ async def _resolve(host: str, port: int) -> list[Any]:
     try:
         threading.Thread(target=ask, name="distlog resolver", daemon=True).start()
     except RuntimeError:
-        # Python 3.12 starts no thread while it exits.
+        # The process is finalizing, or has reached its limit of threads.
         ask()
     return (await asyncio.wrap_future(found)).copy()
 

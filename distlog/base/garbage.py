@@ -1,11 +1,9 @@
-"""Pauses the garbage collector, and tells whether it runs."""
+"""Tells whether the garbage collector runs."""
 
 from __future__ import annotations
 
-import contextlib
 import gc
 from collections import OrderedDict
-from collections.abc import Iterator
 from typing import Any
 
 # The phases of a collection.  The present one comes last.
@@ -24,17 +22,3 @@ def watch_collections() -> None:
 def is_collecting() -> bool:
     """Tell whether any thread runs a cyclic collection."""
     return list(_phases)[-1] == "start"
-
-
-@contextlib.contextmanager
-def paused_gc() -> Iterator[None]:
-    """Pause the garbage collector, for `sys._current_frames` or `ast.parse`.
-
-    Python 3.11 can deadlock if it collects garbage in `sys._current_frames`:
-    https://github.com/python/cpython/issues/106883
-    """
-    with contextlib.ExitStack() as cleanup:
-        if gc.isenabled():
-            cleanup.callback(gc.enable)
-            gc.disable()
-        yield

@@ -1,4 +1,4 @@
-"""Verifies the certificates of HTTPS servers in the same way on every version of Python."""
+"""Verifies the certificates of HTTPS servers as a node's own ports do."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def https_context(ca_path: str | None = None) -> ssl.SSLContext:
 
 
 def pin_verify_flags(context: ssl.SSLContext) -> None:
-    """Set the two flags whose defaults Python 3.13 has changed, as a node's own ports have them."""
+    """Set the two flags that decide which chains are valid, as a node's own ports have them."""
     # Strict checks refuse an authority without keyUsage, which `openssl req -x509` makes.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Trust an intermediate authority without its root.

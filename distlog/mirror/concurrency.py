@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import TypeVar
-
-from distlog.base.task_group import RecoverableTaskGroup
 
 Item = TypeVar("Item")
 RUNNING_COUNT_MAX = 32
@@ -22,7 +21,7 @@ async def for_each(items: Iterable[Item], action: Callable[[Item], Awaitable[Non
             await action(item)
 
     try:
-        async with RecoverableTaskGroup() as tasks:
+        async with asyncio.TaskGroup() as tasks:
             for first in islice(waiting, RUNNING_COUNT_MAX):
                 tasks.create_task(work(first))
     except ExceptionGroup as group:

@@ -113,11 +113,8 @@ def load_schema(text: str) -> Any:
         document = json.loads(text)
         to_json(document)
     except json.JSONDecodeError as error:
-        hint = ""
-        if text[: error.pos].rstrip().endswith(",") and text[error.pos : error.pos + 1] in "]}":
-            hint = "; remove the comma before it"
         raise invalid_schema(
-            f"line {error.lineno}, column {error.colno} is not JSON: {error.msg}{hint}"
+            f"line {error.lineno}, column {error.colno} is not JSON: {error.msg}"
         ) from None
     except (RecursionError, SchemaMismatch):
         raise invalid_schema(TOO_DEEP) from None

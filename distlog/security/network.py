@@ -302,7 +302,7 @@ def _expiry_s(secured: asyncio.Transport) -> float | None:
     tls = secured.get_extra_info("ssl_object")
     if tls.getpeercert(True) is None:
         return None
-    # These methods are public only from Python 3.13 on.  A resumed session has no verified chain.
+    # The public methods return only unparsed bytes.  A resumed session has no verified chain.
     chain = tls._sslobj.get_verified_chain() or tls._sslobj.get_unverified_chain()
     ends = (certificate.get_info()["notAfter"] for certificate in chain)
     return min(map(ssl.cert_time_to_seconds, ends))

@@ -6,8 +6,6 @@ import ast
 import inspect
 from typing import Any
 
-from distlog.base.garbage import paused_gc
-
 
 def names_topic(test: Any) -> bool:
     """Tell whether a test's code reads the `topic` of a fixture, or calls `produce_once`.
@@ -18,7 +16,7 @@ def names_topic(test: Any) -> bool:
     try:
         source = inspect.getsource(test)
         # The source of a method is indented.
-        tree = syntax_tree(f"if True:\n{source}" if source[0].isspace() else source)
+        tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
     except (OSError, SyntaxError, TypeError):
         return False
     nodes = list(ast.walk(tree))
@@ -36,13 +34,3 @@ def names_topic(test: Any) -> bool:
         if isinstance(each, ast.Assign) and ast.unparse(each.value) in fixtures:
             fixtures.update(map(ast.unparse, each.targets))
     return bool(owners & fixtures) or any(each.attr == "produce_once" for each in attributes)
-
-
-def syntax_tree(source: str) -> ast.Module:
-    """Parse Python while the garbage collector rests.
-
-    Python 3.11 raises SystemError if a collection starts a second parse during the first.  An
-    earlier test's failed task does that, because it logs a traceback when it is collected.
-    """
-    with paused_gc():
-        return ast.parse(source)

@@ -20,7 +20,7 @@ def otlp_exporter() -> OTLPSpanExporter:
 
 
 class _PinnedAdapter(HTTPAdapter):
-    """Replaces the TLS context of urllib3, whose flags depend on the version of Python."""
+    """Replaces the TLS context of urllib3, whose flags are stricter than a node's own."""
 
     def __init__(self) -> None:
         # urllib3 loads the authorities and the client's certificate into this context.

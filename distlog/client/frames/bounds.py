@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, TypeGuard
 
-from distlog.base.task_group import map_concurrently
+from distlog.base.concurrency import map_concurrently
 from distlog.client.consuming.consumer import LATEST, AtTime, Bound, time_range
 from distlog.client.consuming.time_search import SEARCH_COUNT_MAX
 from distlog.client.transport.placement import TopicPart

@@ -17,7 +17,6 @@ from functools import partial
 from types import BuiltinMethodType, FrameType, FunctionType
 from typing import Any, NamedTuple
 
-from distlog.base.garbage import paused_gc
 from distlog.client.consuming.job import Job
 
 # Set in the context of a handler.  The tasks and calls that the handler starts inherit it.
@@ -43,9 +42,8 @@ class ThreadCall(NamedTuple):
 
 def calls_of(job: Job) -> list[ThreadCall]:
     """Return the running calls that the handler of a job, or one of its tasks, has started."""
-    with paused_gc():
-        frames = map(_pool_loop_of, sys._current_frames().values())
-        return [call for frame in frames if frame and (call := _call_in(frame, job))]
+    frames = map(_pool_loop_of, sys._current_frames().values())
+    return [call for frame in frames if frame and (call := _call_in(frame, job))]
 
 
 def fill_a_pool(calls: Iterable[ThreadCall]) -> bool:
@@ -73,8 +71,8 @@ def _call_in(frame: FrameType, job: Job) -> ThreadCall | None:
         item = frame.f_locals["work_item"]
         pool = frame.f_locals["executor_reference"]()
         future = item.future
-        # Python 3.14 keeps the function together with its arguments.
-        function = item.task[0] if hasattr(item, "task") else item.fn
+        # The task is the function together with its arguments.
+        function = item.task[0]
     except (KeyError, AttributeError):
         # The thread is idle.
         return None

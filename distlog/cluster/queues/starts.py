@@ -14,8 +14,8 @@ import asyncio
 from bisect import bisect_left
 from functools import partial
 
+from distlog.base.concurrency import map_concurrently
 from distlog.base.shard_roles import CONTROLLER
-from distlog.base.task_group import map_concurrently
 from distlog.cluster.queues.capacity import CLOCK_SKEW_MS
 from distlog.cluster.queues.changes import (
     CheckNewTopic,

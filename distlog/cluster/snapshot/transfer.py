@@ -18,7 +18,6 @@ from typing import NamedTuple, TypeVar
 
 from distlog.base.disk import WRITE_BACK_SIZE
 from distlog.base.runtime import Worker
-from distlog.base.task_group import RecoverableTaskGroup
 from distlog.cluster.snapshot.messages import (
     PART_SIZE_MAX,
     TEXT_LENGTH_MAX,
@@ -553,7 +552,7 @@ async def _for_each(
         await work()
         return
     try:
-        async with RecoverableTaskGroup() as tasks:
+        async with asyncio.TaskGroup() as tasks:
             for _ in range(min(count_max, len(items))):
                 tasks.create_task(work())
     except BaseExceptionGroup as errors:

@@ -121,8 +121,7 @@ def ending(name, *outcomes):
     return run
 
 
-# Some releases of Python 3.12 start no thread in an exit hook.
-exit_hook_writes = ending("hook_opens_its_own_client", "2 records", "no thread")
+exit_hook_writes = ending("hook_opens_its_own_client", "2 records")
 exit_hook_before_client = ending("hook_is_older_than_its_client", "2 records")
 exit_hook_after_flush = ending("older_hook_follows_the_last_flush", "1 stored")
 exit_hook_after_commit = ending("older_hook_follows_the_last_commit", "lag 1")

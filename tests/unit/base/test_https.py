@@ -1,4 +1,4 @@
-"""Each HTTPS client of distlog accepts the same certificates on every version of Python."""
+"""Each HTTPS client of distlog accepts the same certificates."""
 
 from __future__ import annotations
 

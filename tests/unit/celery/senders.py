@@ -50,9 +50,8 @@ def send_from_finalizer():
 
 
 def send_at_exit():
-    """Python 3.12 starts no thread for a function of `atexit`."""
+    """A function of `atexit` sends while the process can start no thread."""
     atexit.register(send)
-    # Now no version can start one.
     threading.stack_size(1 << 60)
 
 

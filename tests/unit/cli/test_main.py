@@ -94,17 +94,7 @@ def test_help_matches_golden_file(name: str, capsys: pytest.CaptureFixture[str])
     text = capsys.readouterr().out
     rewrite = f"python -m distlog {' '.join(HELPS[name])} > tests/unit/cli/golden/{golden.name}"
     expected = golden.read_text("utf-8")
-    if sys.version_info >= (3, 12):
-        # The files have the layout of Python 3.11.
-        text = without_layout(text)
-        expected = without_layout(expected)
-    assert text == expected, f"if the change is meant, with Python 3.11: {rewrite}"
-
-
-def without_layout(text: str) -> str:
-    """Return a help without white space, and with `-t, --topic T` for `-t T, --topic T`."""
-    short = re.sub(r"(-[\w-]+) (\S+)(?=, -[\w-]+ \2)", r"\1", text)
-    return "".join(short.split())
+    assert text == expected, f"if the change is meant: {rewrite}"
 
 
 def parsers(parser: argparse.ArgumentParser) -> Iterator[CommandParser]:

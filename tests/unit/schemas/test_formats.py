@@ -70,12 +70,7 @@ def test_map_as_confluent_prints_it_is_a_map():
     [
         ("XML", "<a/>", "none of AVRO"),
         ("AVRO", " ", "it is empty"),
-        # From 3.13 on, Python itself points at the comma.
-        (
-            "AVRO",
-            '{\n"type": "int",\n}',
-            "line 3, column 1 .* remove the comma|line 2, column 14 .* trailing comma",
-        ),
+        ("AVRO", '{\n"type": "int",\n}', "line 2, column 14 .* trailing comma"),
         ("AVRO", json.dumps(record(a="Missing")), "R.a has the unknown type 'Missing'"),
         ("AVRO", json.dumps(record(a=("int", {"default": "1"}))), "default of R.a is wrong"),
         ("AVRO", json.dumps(record(a="int", b="int")).replace('"b"', '"a"'), "a already in use"),

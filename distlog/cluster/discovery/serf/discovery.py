@@ -23,7 +23,6 @@ from dataclasses import dataclass, replace
 
 from distlog.base.addresses import address_text, host_and_port
 from distlog.base.runtime import Clock, Network
-from distlog.base.task_group import RecoverableTaskGroup
 from distlog.base.tasks import Tasks
 from distlog.base.throttle import Throttle
 from distlog.cluster.discovery.serf.agent import Agent
@@ -274,7 +273,7 @@ class SerfDiscovery(DiscoveryBase):
         self._joined_at = None
         self._reached.clear()
         events = await polling.stream(EVENTS)
-        async with RecoverableTaskGroup() as group:
+        async with asyncio.TaskGroup() as group:
             group.create_task(self._listen(events))
             group.create_task(self._poll(polling))
             group.create_task(self._send_requests(running))

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 
-from distlog.base.task_group import map_concurrently
+from distlog.base.concurrency import map_concurrently
 from distlog.cluster.reads.searches import SEARCH_COUNT_MAX
 from distlog.cluster.reads.status import Consistency
 from distlog.errors import DistlogError

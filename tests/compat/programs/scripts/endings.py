@@ -51,11 +51,8 @@ def forget_in_a_cycle(make):
 
 def hook_opens_its_own_client():
     def hook():
-        try:
-            with holding_client():
-                pass
-        except RuntimeError:
-            print("no thread")
+        with holding_client():
+            pass
 
     holding_client().close()
     last_hooks.append(hook)

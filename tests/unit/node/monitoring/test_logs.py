@@ -28,7 +28,6 @@ from distlog.node.logs import (
     configure_logging,
     package_of,
 )
-from distlog.testing.source_code import syntax_tree
 from tests.support.paths import ROOT
 
 
@@ -208,7 +207,7 @@ def logged() -> list[tuple[str, str, ast.Call]]:
         if path == ROOT / "distlog" / "celery" / "once.py":
             # The callers of `warn_once` have the texts.
             continue
-        for node in ast.walk(syntax_tree(path.read_text("utf-8"))):
+        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
             if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "warn_once":
                 found.append((f"{path.relative_to(ROOT)}:{node.lineno}", "warning", node))
             if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute):

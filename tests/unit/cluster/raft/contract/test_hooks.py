@@ -17,7 +17,6 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from distlog.cluster.raft.pysyncobj_adapter import ROLES
-from distlog.testing.source_code import syntax_tree
 from tests.support.paths import ROOT
 from tests.unit.cluster.raft.contract.bare_library import Cluster, KeptJournal, Voter, bare_cluster
 
@@ -39,7 +38,7 @@ def private_names(*owners: str, inherited_by: str = "") -> set[str]:
     For the adapter's class `inherited_by`, include the names that it defines, and those that it
     reads from `self` without setting them.
     """
-    tree = syntax_tree(LIBRARY.read_text("utf-8"))
+    tree = ast.parse(LIBRARY.read_text("utf-8"))
     found = set[str]()
     own = set[str]()
     for node in attributes(tree):
