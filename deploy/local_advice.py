@@ -46,7 +46,7 @@ class LocalNode:
                 status = json.load(response) if response.status == http.client.OK else {}
             finally:
                 connection.close()
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             return None
         # Another program may have the port.
         return status if isinstance(status, dict) and status.get("node_id") == self.node_id else {}

@@ -16,7 +16,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from benchmarks.harness.processes import processor_s
 from distlog.client import Client
@@ -33,8 +33,6 @@ DISTLOG = ("-m", "distlog")
 TIMEOUT_S = 60.0
 POLL_INTERVAL_S = 0.02
 
-Result = TypeVar("Result")
-
 
 def free_ports(count: int) -> list[int]:
     """Return ports of HOST that are free now."""
@@ -45,7 +43,7 @@ def free_ports(count: int) -> list[int]:
         return [each.getsockname()[1] for each in sockets]
 
 
-async def until(
+async def until[Result](
     condition: Callable[[], Awaitable[Result]], what: str, timeout_s: float = TIMEOUT_S
 ) -> Result:
     """Poll until the condition returns a true value.  An error of distlog counts as false."""
@@ -169,7 +167,7 @@ class BenchCluster:
         credentials = tls_credentials(*files) if files else None
         return Client(self.addresses().split(","), timeout_s=TIMEOUT_S, credentials=credentials)
 
-    def call(self, action: Callable[[Client], Awaitable[Result]]) -> Result:
+    def call[Result](self, action: Callable[[Client], Awaitable[Result]]) -> Result:
         """Run an action with a new client."""
 
         async def call() -> Result:

@@ -11,15 +11,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.harness.cluster import BenchCluster, running_cluster
 from benchmarks.harness.figures import Figure, table
 from benchmarks.harness.processes import OtherLoad, machine
 from distlog import __version__
-
-Size = TypeVar("Size")
-Result = TypeVar("Result")
 
 
 class Bench(ExitStack):
@@ -32,7 +28,7 @@ class Bench(ExitStack):
         self.scale = scale
         self.runs = self.size(1, runs)
 
-    def size(self, quick: Size, normal: Size, full: Size | None = None) -> Size:
+    def size[Size](self, quick: Size, normal: Size, full: Size | None = None) -> Size:
         """Choose a size by the scale."""
         if self.scale == "quick":
             return quick
@@ -93,7 +89,9 @@ def run(
         write(figures, method)
 
 
-def in_turns(bench: Bench, loads: Mapping[str, Callable[[], Result]]) -> dict[str, list[Result]]:
+def in_turns[Result](
+    bench: Bench, loads: Mapping[str, Callable[[], Result]]
+) -> dict[str, list[Result]]:
     """Measure each load in each run.  Each run begins with another one."""
     names = list(loads)
     found: dict[str, list[Result]] = {name: [] for name in names}

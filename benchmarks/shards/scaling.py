@@ -230,7 +230,7 @@ def storage(bench: Bench) -> list[Figure]:
                 await producer.produce(record, key=b"%d" % number)
 
         async def complete() -> list[int]:
-            sizes = list(map(operator.sub, cluster.stored_sizes(), before))
+            sizes = list(map(operator.sub, cluster.stored_sizes(), before, strict=False))
             return sizes if sum(sizes) >= len(NAMES) * record_count * len(record) else []
 
         return await until(complete, "all nodes have written their buffers")

@@ -39,7 +39,7 @@ ACCEPT = 1
 # The end of a Produce response for one partition in version 7, from its error code on.
 PRODUCED = struct.Struct(">hqqqi")
 
-Load = Generator[int, None, None]
+Load = Generator[int]
 
 
 class LoadFailed(Exception):

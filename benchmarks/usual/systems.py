@@ -10,7 +10,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
@@ -150,10 +150,7 @@ class KafkaSystem:
         wait_for(lambda: not any(self._directory.glob("*/usual-*")), "the deletion of topics")
 
 
-Result = TypeVar("Result")
-
-
-def wait_for(condition: Callable[[], Result], what: str) -> Result:
+def wait_for[Result](condition: Callable[[], Result], what: str) -> Result:
     """Poll until the condition returns a true value."""
     ends_at = time.monotonic() + CONNECT_S
     while not (result := condition()):

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.backup.node_stream import RESPONSE_TIMEOUT_S, NodeCall, NodeFailed
@@ -28,7 +28,6 @@ from distlog.errors import DistlogError, InvalidRequest, NoLeader
 # Shorter than the leaders' pause, so that a slow leader fails, and not those that wait for it.
 PAUSING_TIMEOUT_S = 1.5
 
-Result = TypeVar("Result")
 # By shard.
 Calls = Mapping[int, NodeCall]
 Responses = Mapping[int, log_pb2.BackupResponse]
@@ -83,7 +82,7 @@ class SharedInstant:
             calls, lambda shard: calls[shard].ask(log_pb2.BackupRequest(step=step), timeout_s)
         )
 
-    async def _at_each(
+    async def _at_each[Result](
         self, shards: Iterable[int], action: Callable[[int], Awaitable[Result]]
     ) -> dict[int, Result]:
         """Run an action for all shards at once.  The first failure cancels the rest."""

@@ -15,11 +15,10 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.base.object_store.interface import RANGE_SIZE, Chunks, ObjectInfo, ObjectStore
 
-Result = TypeVar("Result")
 # The running transfers of a command: their count, and the sum of their buffers.
 TRANSFER_COUNT_MAX = 16
 BUFFERS_SIZE_MAX = 192 << 20
@@ -134,7 +133,7 @@ def read_ahead(
     return chunks()
 
 
-def _in_thread(call: Callable[[], Result]) -> Future[Result]:
+def _in_thread[Result](call: Callable[[], Result]) -> Future[Result]:
     """Run a call in a daemon thread.  An executor's threads would keep the process from ending."""
     future: Future[Result] = Future()
 

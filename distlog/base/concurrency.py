@@ -4,13 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
-async def map_concurrently(
+async def map_concurrently[Item, Result](
     function: Callable[[Item], Awaitable[Result]], items: Sequence[Item], count_max: int
 ) -> list[Result]:
     """Return the result for each item, with up to `count_max` calls running at a time.

@@ -559,7 +559,7 @@ def _mode(path: str, *, follows_links: bool) -> int | None:
     """
     try:
         return os.stat(path, follow_symlinks=follows_links).st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise _refusal("look up", path, error) from error

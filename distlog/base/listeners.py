@@ -1,12 +1,9 @@
 """A list of callbacks, for a part that announces its changes to parts that are created later."""
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class Listeners(list[Callable[P, object]], Generic[P]):
+class Listeners[**P](list[Callable[P, object]]):
     """The callbacks of one event.  Subscribe with `append`.  The list may stay empty."""
 
     def notify(self, *args: P.args, **kwargs: P.kwargs) -> None:

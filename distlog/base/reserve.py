@@ -27,13 +27,10 @@ from __future__ import annotations
 from _queue import SimpleQueue
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from distlog.base.disk import BLOCK_SIZE, NAME_SIZE, Disk, DiskFile, DiskLock, DiskMap, Octets
 from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError, StorageFull
 from distlog.errors.shortages import DELETE_RECORDS
-
-Result = TypeVar("Result")
 
 # No entry may use 1/KEPT_PART of the reserve.
 # That part pays for checkpoints, without which no file can be deleted.
@@ -455,7 +452,7 @@ class ReservedDisk:
         self.real_path = disk.real_path
         self.inodes = disk.inodes
 
-    def with_room(self, operation: Callable[[], Result], size: int = 0) -> Result:
+    def with_room[Result](self, operation: Callable[[], Result], size: int = 0) -> Result:
         """Run an operation, and repeat it while the reserve can free something that it needs.
 
         The operation needs `size` bytes, and perhaps a descriptor.

@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from distlog.base.addresses import is_wildcard
 from distlog.base.dialing import connected_socket
@@ -29,8 +29,6 @@ from distlog.base.disk import DiskFile
 from distlog.base.kernel_sync import KernelSync
 from distlog.base.threads import run_in_threads
 from distlog.errors import Overloaded
-
-Result = TypeVar("Result")
 
 
 class Clock(Protocol):
@@ -59,7 +57,7 @@ class SystemClock:
 class Worker(Protocol):
     """Runs blocking calls outside the event loop, one at a time and in order."""
 
-    def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
+    def submit[Result](self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
         """Run `function(*args)`; the future has its result or its exception."""
 
     def submit_all(
@@ -81,7 +79,9 @@ class Worker(Protocol):
         """Wait for all calls, then stop.  Submit nothing afterwards."""
 
 
-def timed(function: Callable[[], Result], report: Callable[[float], None]) -> Callable[[], Result]:
+def timed[Result](
+    function: Callable[[], Result], report: Callable[[float], None]
+) -> Callable[[], Result]:
     """Wrap a function as a job for a worker, and measure its CPU time.
 
     The current event loop calls `report` with that time in seconds, even if the job fails or nobody
@@ -121,7 +121,7 @@ class ThreadWorker:
             threads = "the number of threads, which `ulimit -u` or a container sets,"
             raise Overloaded(threads, threading.active_count()) from error
 
-    def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
+    def submit[Result](self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Result] = loop.create_future()
         self._unsettled_count += 1

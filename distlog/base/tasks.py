@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.base.backoff import Backoff
 from distlog.errors import DistlogError, InternalError
@@ -30,7 +30,6 @@ RESTART_DELAY_MAX_S = 60.0
 INCIDENT_ID_SIZE = 6
 FAILURE = "a background task has failed, and the node continues: please report the lines below"
 
-Result = TypeVar("Result")
 Failed = Callable[[BaseException], None]
 
 
@@ -81,7 +80,7 @@ class Tasks:
         """Whether a task has not ended yet.  `len` counts a task for one more step of the loop."""
         return bool(self._tasks) and any(not task.done() for task in self._tasks)
 
-    def start(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+    def start[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._ended)

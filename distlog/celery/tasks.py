@@ -71,7 +71,7 @@ def _priority(given: Any) -> int:
     """Return the nearest valid priority.  Like the Redis transport, take 0 for a non-number."""
     try:
         return max(0, min(int(given), PRIORITY_MAX))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0
 
 
@@ -79,7 +79,7 @@ def _due_ms(eta: Any) -> int | None:
     """Return when a task is due; None without a valid time, which the worker then reports."""
     try:
         moment = datetime.fromisoformat(eta)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     if moment.tzinfo is None:
         # As Celery's worker reads it.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
-from typing import Any, SupportsInt, TypeGuard, TypeVar
+from typing import Any, SupportsInt, TypeGuard
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.display import EPOCH
@@ -16,7 +16,6 @@ from distlog.client.values import NULL, GivenHeaders, Offset
 from distlog.errors import InvalidRequest
 from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS
 
-Value = TypeVar("Value")
 # Seconds, or a timedelta.
 Duration = float | timedelta
 # Milliseconds since the Unix epoch, a datetime, or the beginning of a day.
@@ -141,7 +140,7 @@ def flag(name: str, value: object) -> bool:
     return bool(value)
 
 
-def list_of(name: str, values: Iterable[Value], kind: type[Value]) -> list[Value]:
+def list_of[Value](name: str, values: Iterable[Value], kind: type[Value]) -> list[Value]:
     """Return `values` as a list.  Raises TypeError unless each has the fields of a dataclass."""
     check_type(name, values, Iterable, f"a list of {kind.__name__}")
     found = list(values)
@@ -167,7 +166,7 @@ def _check_text(name: str, text: str) -> None:
         raise InvalidRequest(name, f"{text!r} cannot be written as UTF-8") from None
 
 
-def several(name: str, values: Iterable[Value]) -> Iterator[Value]:
+def several[Value](name: str, values: Iterable[Value]) -> Iterator[Value]:
     """Iterate over `values`.  Raises TypeError, also for a single bytes or str."""
     if isinstance(values, bytes | bytearray | memoryview | str) or not _is_iterable(values):
         raise TypeError(

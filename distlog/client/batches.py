@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from itertools import accumulate, pairwise, repeat
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -35,8 +35,6 @@ from distlog.records.block import (
 )
 from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
 from distlog.records.kafka.reading import has_gaps, is_gap, lone_record, records_from
-
-Read = TypeVar("Read")
 
 
 class PartitionCount(int):
@@ -213,7 +211,7 @@ class Batch:
             return records
         return (record for record in records if record.timestamp_ms in times_ms)
 
-    def _read_kafka(self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
+    def _read_kafka[Read](self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
         """Apply `form` to all requested records at once, so that a malformed batch fails early."""
         try:
             # Keep no list of KafkaRecords: collecting their garbage would take longer than all the

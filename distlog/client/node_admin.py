@@ -48,8 +48,9 @@ async def confirm_topic_at_node(node: RemoteNode, topic: str) -> None:
 
 async def _ask_status(node: RemoteNode, request: log_pb2.StatusRequest) -> log_pb2.StatusResponse:
     try:
-        response: log_pb2.StatusResponse
-        response = await node.cluster.Status(request, timeout=_timeout_s(node))
+        response: log_pb2.StatusResponse = await node.cluster.Status(
+            request, timeout=_timeout_s(node)
+        )
     except grpc.aio.AioRpcError as error:
         raise read_error(error, str(node.name)) from None
     return response

@@ -93,7 +93,7 @@ def quota_request(quota: ClientQuota) -> log_pb2.SetQuotaRequest:
         raise InvalidRequest("request_percentage", f"must be a number above 0, not {percentage!r}")
     try:
         message = log_pb2.Quota(subject=quota.subject, client_id=quota.client_id)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidRequest("quota", "subject and client_id must be text") from None
     limits = log_pb2.Quota(
         producer_byte_rate=optional_number("producer_byte_rate", quota.producer_byte_rate),

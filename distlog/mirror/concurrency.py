@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
-from typing import TypeVar
 
-Item = TypeVar("Item")
 RUNNING_COUNT_MAX = 32
 
 
-async def for_each(items: Iterable[Item], action: Callable[[Item], Awaitable[None]]) -> None:
+async def for_each[Item](items: Iterable[Item], action: Callable[[Item], Awaitable[None]]) -> None:
     """Await `action(item)` for all items.  The first error cancels the rest, and is raised."""
     waiting = iter(items)
 

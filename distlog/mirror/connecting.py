@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
@@ -32,8 +32,6 @@ from distlog.mirror.properties import (
 from distlog.mirror.token_command import TokenCommand
 from distlog.mirror.values import ON_CONNECTION
 from distlog.node.config import nearest
-
-KafkaClient = TypeVar("KafkaClient", AdminClient, Consumer)
 
 # `admin` waits this long for a connection and its login, unless the file says otherwise.
 SETUP_TIMEOUT_KEY = "socket.connection.setup.timeout.ms"
@@ -185,7 +183,7 @@ class SourceLogin:
             parts.append(f"the token command {self._tokens.problem}")
         return self._redact("; ".join(parts))
 
-    def _create(
+    def _create[KafkaClient: (AdminClient, Consumer)](
         self, kind: Callable[[dict[str, Any]], KafkaClient], settings: Mapping[str, object]
     ) -> KafkaClient:
         config: dict[str, Any] = {**self._properties, **settings, **READ_ONLY}

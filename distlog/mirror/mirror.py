@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, duration_text, names_text, size_text
 from distlog.base.runtime import Clock
@@ -36,7 +36,6 @@ SURVEY_AGE_MAX_S = 30.0
 CopySchemas = Callable[[], Awaitable[list[str]]]
 # A pattern must match a whole name, and no name is empty.
 MATCHES_NO_NAME = re.compile("")
-Result = TypeVar("Result")
 
 
 class MirrorPart(StrEnum):
@@ -93,7 +92,7 @@ class Mirror:
             self._report_lag,
         )
 
-    async def run_until(self, event: Awaitable[Result]) -> Result:
+    async def run_until[Result](self, event: Awaitable[Result]) -> Result:
         """Copy until `event` is done, and return its result.  Another `Mirror` can then go on."""
         running = asyncio.create_task(self.run())
         waiting = asyncio.ensure_future(event)

@@ -296,7 +296,7 @@ class PartitionPacker:
             timestamp_ms = NO_TIME
         try:
             headers = _headers_of(message) or ()
-        except (UnicodeDecodeError, SystemError):
+        except UnicodeDecodeError, SystemError:
             problem = f"{self._record_text(offset)} has a header whose name is not UTF-8"
             raise TopicStopped(f"{problem}: {LEAVE_OUT}") from None
         fields = encode_fields(message.value(), message.key(), headers)

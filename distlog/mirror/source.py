@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future as ClientFuture
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import confluent_kafka as kafka
 import msgspec
@@ -47,7 +47,6 @@ REFUSALS = {
     kafka.KafkaError.CLUSTER_AUTHORIZATION_FAILED: "Describe on the cluster (at a distlog: Alter)",
 }
 Explain = Callable[[kafka.KafkaError], str]
-Result = TypeVar("Result")
 
 
 def failure_of(error: kafka.KafkaError, explain: Explain) -> SourceFailed:
@@ -277,7 +276,9 @@ class KafkaSource:
 
     # --- Waiting ---
 
-    async def _result(self, future: asyncio.Future[Result] | ClientFuture[Result]) -> Result:
+    async def _result[Result](
+        self, future: asyncio.Future[Result] | ClientFuture[Result]
+    ) -> Result:
         try:
             return await asyncio.wrap_future(future)
         except kafka.KafkaException as error:

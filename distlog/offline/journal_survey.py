@@ -309,7 +309,7 @@ def operations_of(disk: Disk, path: str) -> Iterator[Operation]:
     """
     try:
         yield from OperationReader(disk, path)
-    except (CorruptJournal, DiskFailed):
+    except CorruptJournal, DiskFailed:
         return
 
 

@@ -119,7 +119,7 @@ class TransactionOutcomes:
             while aborted.unread:
                 offset = aborted.unread.pop()
                 aborted.add(spilled_ranges(self._stored(offset), offset))
-        except (struct.error, ValueError, DistlogError):
+        except struct.error, ValueError, DistlogError:
             return None
         open_from = dict(table.partitions.open_in(partition_id))
         if survey.journal is None:

@@ -116,7 +116,7 @@ def load_schema(text: str) -> Any:
         raise invalid_schema(
             f"line {error.lineno}, column {error.colno} is not JSON: {error.msg}"
         ) from None
-    except (RecursionError, SchemaMismatch):
+    except RecursionError, SchemaMismatch:
         raise invalid_schema(TOO_DEEP) from None
     except ValueError:
         raise invalid_schema("it has a number with too many digits") from None

@@ -281,7 +281,7 @@ def _check_key(paths: TlsPaths, data: bytes, certificate: x509.Certificate) -> N
             "without one"
         )
         raise ConfigurationInvalid(KEY, problem) from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         problem = f"{paths.key} has an unreadable key: it is damaged or cut off"
         raise ConfigurationInvalid(KEY, problem) from None
     if public_key != certified_key:
@@ -390,7 +390,7 @@ def _ends_at(chain: Sequence[x509.Certificate], authorities: Sequence[x509.Certi
 def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

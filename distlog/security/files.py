@@ -60,7 +60,7 @@ class DiskFileReader:
     def stamp(self, path: str) -> FileStamp | None:
         try:
             found = os.stat(path)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         # Use ctime, not mtime: ctime also changes with the permissions, and when a copy keeps the
         # mtime of its original.

@@ -266,7 +266,7 @@ def _is_for_signatures(member: dict[str, Any]) -> bool:
 def _object_in(document: bytes) -> dict[str, Any]:
     try:
         found = json.loads(decode_text(document))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict):
         is_pem = b"-----BEGIN" in document

@@ -50,7 +50,7 @@ async def watch_for_lockout(
         subjects = sorted([ANONYMOUS, *users], key=lambda each: each != administrator)
         try:
             found = await _first_administrator(authorizer, subjects)
-        except (NoLeader, DescriptorsExhausted):
+        except NoLeader, DescriptorsExhausted:
             # The node does not know the rules yet, or cannot import Casbin.
             changed.set()
             continue

@@ -247,7 +247,7 @@ class Logins:
         try:
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 await self.users.catch_up()
-        except (DistlogError, TimeoutError):
+        except DistlogError, TimeoutError:
             if self._known(name) is None:
                 problem = "this node cannot learn the present users"
                 raise NoLeader(problem=problem, retry_delay_s=CATCH_UP_TIMEOUT_S) from None

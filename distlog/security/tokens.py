@@ -120,7 +120,7 @@ class Tokens:
             raise NotAuthenticated(NO_TOKEN)
         try:
             parts = jwt.decode_complete(token, options={"verify_signature": False})
-        except (jwt.PyJWTError, RecursionError):
+        except jwt.PyJWTError, RecursionError:
             raise NotAuthenticated(NO_TOKEN) from None
         if parts["header"].get("alg") not in SIGNATURES:
             raise NotAuthenticated(f"the token's algorithm is none of {', '.join(SIGNATURES)}")

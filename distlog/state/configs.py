@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 # The limit on the encoded size of all configs of one topic, and of one change.
 # The limit is part of the replicated format.
@@ -68,7 +68,6 @@ APPEND_TIME = "LogAppendTime"
 
 # Names with their new values.  None removes a config.
 ConfigChanges = tuple[tuple[str, str | None], ...]
-Number = TypeVar("Number", int, float)
 
 
 class Compaction(NamedTuple):
@@ -205,7 +204,7 @@ class TopicConfigs:
     def _values(self) -> dict[str, str]:
         return dict(self.pairs)
 
-    def _number(self, name: str, default: Number) -> Number:
+    def _number[Number: (int, float)](self, name: str, default: Number) -> Number:
         try:
             return type(default)(self._values.get(name, default))
         except ValueError:

@@ -13,7 +13,7 @@ import hashlib
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.errors import EntryCorrupt, EntryUnknown
 from distlog.state.entry import ENTRY_HEADER, ENTRY_TYPE_OPAQUE, ENTRY_VERSION
@@ -32,7 +32,6 @@ STRING_SIZE = struct.Struct("<H")
 ROLE = struct.Struct("<B")
 VOTER = 1
 LEARNER = 2
-Value = TypeVar("Value")
 
 
 class Addresses(NamedTuple):
@@ -143,7 +142,7 @@ class Configuration:
         return replace(self, target=target)
 
 
-def _without(known: Mapping[str, Value], node_id: str) -> dict[str, Value]:
+def _without[Value](known: Mapping[str, Value], node_id: str) -> dict[str, Value]:
     return {each: value for each, value in known.items() if each != node_id}
 
 

@@ -15,7 +15,7 @@ import struct
 from bisect import bisect_left
 from collections.abc import Collection, Iterator, Sequence
 from functools import cache
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.errors import SchemaNotFound
 from distlog.state.groups.stored import BYTES_SIZE, FieldReader, encode_text
@@ -70,9 +70,6 @@ REVISION = struct.Struct("<Q")
 VERSION = struct.Struct("<II?")
 # last id, generation
 COUNTER = struct.Struct("<QQ")
-
-Key = TypeVar("Key")
-Item = TypeVar("Item")
 
 
 class Reference(NamedTuple):
@@ -427,11 +424,11 @@ class SchemaTable:
             raise ValueError("a version lacks its schema, or a schema has no version")
 
 
-def _add(index: dict[Key, tuple[Item, ...]], key: Key, item: Item) -> None:
+def _add[Key, Item](index: dict[Key, tuple[Item, ...]], key: Key, item: Item) -> None:
     index[key] = (*index.get(key, ()), item)
 
 
-def _remove(index: dict[Key, tuple[Item, ...]], key: Key, item: Item) -> None:
+def _remove[Key, Item](index: dict[Key, tuple[Item, ...]], key: Key, item: Item) -> None:
     items = index.pop(key)
     position = items.index(item)
     if len(items) > 1:

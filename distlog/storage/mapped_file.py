@@ -131,7 +131,7 @@ class MappedFile:
             self._maps.begin(self)
             try:
                 self._map = self.file.map(self.size, writable=False)
-            except (DescriptorsExhausted, DiskFailed):
+            except DescriptorsExhausted, DiskFailed:
                 # A map needs a descriptor too, and some file systems have no shared maps.  If the
                 # disk itself has failed, pread raises.
                 self._maps.end(self)

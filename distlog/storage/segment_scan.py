@@ -474,7 +474,7 @@ def _frame_times(
 
 def _latest_ms(rows: Rows) -> npt.NDArray[np.int64]:
     """Return the latest time that a record of each batch may have."""
-    latest = rows["timestamp_ms"] + 1000 * rows["ahead_s"].astype(np.int64)
+    latest: npt.NDArray[np.int64] = rows["timestamp_ms"] + 1000 * rows["ahead_s"].astype(np.int64)
     return np.where(rows["ahead_s"] == AHEAD_MAX_S, np.iinfo(np.int64).max, latest)
 
 

@@ -730,7 +730,7 @@ def cluster(node_count: int = 3, *, shards: int = 1, **settings: Setting) -> Ite
     found = Cluster(node_count, shards=shards, **settings)
     try:
         yield found
-    except (GeneratorExit, KeyboardInterrupt, SystemExit):
+    except GeneratorExit, KeyboardInterrupt, SystemExit:
         raise
     except BaseException:
         # pytest's own failures are no `Exception`.

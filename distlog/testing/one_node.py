@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Client, Record, SyncClient
@@ -17,8 +16,6 @@ from distlog.client.node_admin import confirm_topic_at_node, partitions_of_node,
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import NoLeader, Unreachable
-
-Result = TypeVar("Result")
 
 START_TIMEOUT_S = 30.0
 CATCH_UP_TIMEOUT_S = 30.0
@@ -61,7 +58,7 @@ def write_once(address: str, request: log_pb2.ProduceRequest, timeout_s: float) 
     return _call_node(address, lambda node: produce_at_node(node, request, timeout_s))
 
 
-def _call_node(address: str, call: Callable[[RemoteNode], Awaitable[Result]]) -> Result:
+def _call_node[Result](address: str, call: Callable[[RemoteNode], Awaitable[Result]]) -> Result:
     async def attempt() -> Result:
         async with Client(address) as client:
             return await call(await routing_of(client).node_meant_by(address))

@@ -92,7 +92,7 @@ async def await_followers(groups: list[list[str]]) -> bool:
         try:
             async with asyncio.timeout(APPLY_TIMEOUT_S):
                 await asyncio.gather(*(_await_group(client, each) for each in groups))
-        except (NotAuthenticated, NotAuthorized):
+        except NotAuthenticated, NotAuthorized:
             return False
         except TimeoutError:
             pass
@@ -130,7 +130,7 @@ async def reset_members(
     async with Client(addresses) as client:
         try:
             status = await _settled_status(client, own, intact)
-        except (NotAuthenticated, NotAuthorized):
+        except NotAuthenticated, NotAuthorized:
             return None
         if status is None:
             return []
@@ -175,7 +175,7 @@ async def _status(client: Client, address: str) -> NodeStatus | None:
     """Return the status of a node; None until the node knows its members."""
     try:
         status = await client.node_status(address)
-    except (NotAuthenticated, NotAuthorized):
+    except NotAuthenticated, NotAuthorized:
         raise
     except DistlogError:
         return None

@@ -17,7 +17,7 @@ def names_topic(test: Any) -> bool:
         source = inspect.getsource(test)
         # The source of a method is indented.
         tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
-    except (OSError, SyntaxError, TypeError):
+    except OSError, SyntaxError, TypeError:
         return False
     nodes = list(ast.walk(tree))
     # Kafka's clients have a method `topic`.

@@ -120,7 +120,7 @@ class Judge:
                         continue
                     message = messages.decode(event.payload, HOSTILE)
                     messages.check_term(message, own_term, HOSTILE)
-                except (PeerRefused, MalformedGossip):
+                except PeerRefused, MalformedGossip:
                     return legal, True
                 legal.append(message)
             elif isinstance(event, VersionDiffers):

@@ -83,7 +83,7 @@ class Faults:
                 with self._labelled(f"transfer to {successor}"):
                     try:
                         log.transfer_leadership(successor)
-                    except (LeadershipNotTransferred, OutcomeUnknown):
+                    except LeadershipNotTransferred, OutcomeUnknown:
                         # On a busy machine the successor can be too slow.  That is a fault too.
                         continue
                 self.await_writes()

@@ -145,9 +145,9 @@ class Clients:
                     )
                 self._history.acknowledge(record, result.base_offset)
                 counts["acknowledged"] += 1
-            except (OutcomeUnknown, TimeoutError, PowerCut):
+            except OutcomeUnknown, TimeoutError, PowerCut:
                 counts["unknown"] += 1
-            except (DistlogError, ConnectionRefusedError):
+            except DistlogError, ConnectionRefusedError:
                 self._history.refused.add(record)
                 counts["refused"] += 1
 

@@ -201,7 +201,7 @@ class Faults:
             async with asyncio.timeout(ATTEMPT_S + PAUSE_MAX_S):
                 await leader.ask(lambda log: log.admin.transfer_leadership(target))
             self._count("transfers")
-        except (DistlogError, ConnectionError, PowerCut):
+        except DistlogError, ConnectionError, PowerCut:
             self._count("transfers that failed")
         except TimeoutError:
             self._cluster.watch.fail("liveness: a transfer of leadership never ended")

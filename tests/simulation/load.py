@@ -101,7 +101,7 @@ class Trickle:
                 try:
                     async with asyncio.timeout(5.0):
                         await machine.log.writes.propose_append(DEFAULT, block(record))
-                except (DistlogError, TimeoutError):
+                except DistlogError, TimeoutError:
                     pass
                 else:
                     self.acknowledged.append(record)

@@ -6,7 +6,7 @@ import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from random import Random
-from typing import Literal, TypeVar
+from typing import Literal
 
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectInfo, ObjectStore
@@ -16,7 +16,6 @@ from distlog.state.configs import NO_CONFIGS
 from distlog.state.settings import TopicSettings
 from tests.support.simulated_disk import SimulatedDisk
 
-Result = TypeVar("Result")
 # fail: the call has no effect.
 # lose: the call takes effect, and its response is lost.
 # stall: the call times out, and takes effect at `release`.
@@ -83,7 +82,7 @@ class FaultyStore:
             with contextlib.suppress(ObjectStoreFailed):
                 self._stalled.pop()()
 
-    def _call(self, operation: str, key: str, effect: Callable[[], Result]) -> Result:
+    def _call[Result](self, operation: str, key: str, effect: Callable[[], Result]) -> Result:
         self.counts[operation] += 1
         if self.hook is not None:
             self.hook(operation, key)

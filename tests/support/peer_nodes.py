@@ -6,7 +6,7 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,7 +19,6 @@ from tests.support.simulated_network import SimulatedNetwork
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
 
 PORT = 8401
-Result = TypeVar("Result")
 
 
 @dataclass

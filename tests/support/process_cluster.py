@@ -19,7 +19,7 @@ import sys
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -31,8 +31,6 @@ from distlog.node.config.variables import is_hidden
 from distlog.records.block import split_frames
 from tests.support.prepared import PreparedNode
 from tests.support.prepared import start as start_prepared
-
-Found = TypeVar("Found")
 
 NODE_IDS = ("n1", "n2", "n3")
 DISTLOG = (sys.executable, "-m", "distlog")
@@ -112,7 +110,7 @@ def free_ports(host: str, count: int) -> list[int]:
     return ports
 
 
-async def until(
+async def until[Found](
     condition: Callable[[], Awaitable[Found | None]],
     what: str,
     *,

@@ -197,7 +197,7 @@ class SimulatedServer:
                 answer = await self._until_gone(method.unary_unary(data, context), writer)
                 writer.write(frame(MESSAGE, method.response_serializer(answer)))
             writer.write(frame(STATUS, status_payload(grpc.StatusCode.OK, "", b"")))
-        except (grpc.aio.AbortError, EOFError, ConnectionError):
+        except grpc.aio.AbortError, EOFError, ConnectionError:
             # The refusal was already sent, or the client is gone.
             pass
         finally:

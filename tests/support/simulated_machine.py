@@ -243,7 +243,7 @@ class Machine:
             await self._server.listen(cluster.network.host(self.name), self.name, CLIENT_PORT)
         except PowerCut:
             return
-        except (StorageFull, DiskFailed):
+        except StorageFull, DiskFailed:
             if self.disk.capacity is None:
                 raise
             cluster.counts["starts refused by a full disk"] += 1

@@ -315,7 +315,7 @@ class SimulatedTransport(asyncio.Transport):
         """
         try:
             return method(*args)
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:
             self._loop.call_exception_handler(

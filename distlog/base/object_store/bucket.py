@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from distlog.base.object_store.bucket_errors import TIMED_OUT, RequestFailed
 from distlog.base.object_store.endpoints import endpoint_advice
@@ -39,7 +39,6 @@ from distlog.errors import InvalidRequest, ObjectStoreFailed
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Client
 
-Result = TypeVar("Result")
 # An upload has at most 10,000 parts, so an object has at most 80 GB.
 PART_SIZE = 8 << 20
 PARTS_IN_FLIGHT = 2
@@ -261,7 +260,7 @@ class BucketStore:
             if error.cause != MISSING:
                 raise
 
-    def _retry(
+    def _retry[Result](
         self,
         attempt: Callable[[], Result],
         action: Action,
@@ -294,7 +293,7 @@ class BucketStore:
             time.sleep(pause_s * SystemRandom().uniform(0.5, 1.0))
             self._retry_policy.waiting()
 
-    def _call(
+    def _call[Result](
         self, call: Callable[[Iterator[bytes]], Result], parts: Iterator[bytes] | None = None
     ) -> Result:
         """Run call(parts) in a new thread, and produce the parts in the calling thread.
@@ -336,7 +335,7 @@ class BucketStore:
             raise event
         return event[0]
 
-    def _next_event(self, events: queue.SimpleQueue[Result]) -> Result:
+    def _next_event[Result](self, events: queue.SimpleQueue[Result]) -> Result:
         while True:
             with contextlib.suppress(queue.Empty):
                 return events.get(timeout=WAIT_STEP_S)

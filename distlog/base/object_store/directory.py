@@ -6,7 +6,6 @@ import contextlib
 import errno
 import secrets
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from distlog.base.disk import Disk, DiskFile
 from distlog.base.object_store.interface import (
@@ -21,7 +20,6 @@ from distlog.base.object_store.interface import (
 )
 from distlog.errors import DescriptorsExhausted, DiskFailed, ObjectStoreFailed, StorageFull
 
-Result = TypeVar("Result")
 PARTIAL = ".partial-"
 # How often a put begins again, because a delete may have just removed its empty directory.
 RACES_MAX = 3
@@ -113,7 +111,7 @@ class DirectoryStore:
             elif size is not None:
                 yield ObjectInfo(key, size)
 
-    def _unless_absent(self, path: str, use: Callable[[str], Result]) -> Result | None:
+    def _unless_absent[Result](self, path: str, use: Callable[[str], Result]) -> Result | None:
         """Return use(path); None if nothing has that name.
 
         Another process may have just renamed or deleted it.

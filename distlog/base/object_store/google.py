@@ -109,7 +109,7 @@ def _problem_of_file(variable: str, environment: Environment) -> str:
             msgspec.json.decode(file.read_at(0, FILE_SIZE_MAX), type=KeyFile)
     except DiskFailed:
         return "names no file that this user can read"
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return "names a file without a key, such as an external_account or a login of gcloud"
     return ""
 

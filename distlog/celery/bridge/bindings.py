@@ -202,7 +202,7 @@ def texts_in(key: bytes) -> tuple[str, ...]:
     """Return the texts of a JSON list; none if another program has written something else."""
     try:
         return msgspec.json.decode(key, type=tuple[str, ...])
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return ()
 
 

@@ -64,7 +64,7 @@ class QueueTopics:
         try:
             async with asyncio.timeout(SHARD_TIMEOUT_S if has_shards else None):
                 yield
-        except (TimeoutError, ShardUnavailable):
+        except TimeoutError, ShardUnavailable:
             logger.warning("a shard does not answer: see `distlog shard list` queue=%s", self.first)
 
     # --- Creating ---

@@ -9,7 +9,6 @@ import argparse
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 from grpc.aio import AioRpcError
 
@@ -31,10 +30,8 @@ from distlog.client.transport.shards import view_of
 from distlog.errors import InvalidRequest, Unreachable
 from distlog.server.common.findings import Finding
 
-Row = TypeVar("Row")
 
-
-async def with_mixed_clusters(
+async def with_mixed_clusters[Row](
     namespace: argparse.Namespace, examine: Callable[[argparse.Namespace], Awaitable[list[Row]]]
 ) -> tuple[list[Row], Finding | None]:
     """Run `examine` on the cluster at `--server`, and meanwhile look for other clusters there.
@@ -48,7 +45,7 @@ async def with_mixed_clusters(
         asking = asyncio.create_task(_mixed_clusters(routing_of(client), addresses))
         try:
             return await examine(namespace), await asking
-        except (InvalidRequest, Unreachable):
+        except InvalidRequest, Unreachable:
             # `examine` fails if two clusters have equally many addresses.
             # The finding explains that.
             if mixed := await asking:

@@ -592,7 +592,9 @@ def topic_rows(nodes: Sequence[dict[str, Any]]) -> list[list[str]]:
     rows = []
     for name in sorted({name for node in nodes for name in node["topics"]}):
         topics = [node["topics"].get(name) for node in nodes]
-        partitions = [topic.get("partitions", [topic]) if topic else [] for topic in topics]
+        partitions: list[list[Any]] = [
+            topic.get("partitions", [topic]) if topic else [] for topic in topics
+        ]
         for number, ranges in enumerate(zip_longest(*partitions)):
             start = max(known["start_offset"] for known in ranges if known)
             marks = [cell(known["high_watermark"] if known else None) for known in ranges]

@@ -267,7 +267,7 @@ class MoveCommand:
         except InvalidRequest:
             # The move has ended.
             raise
-        except (asyncio.CancelledError, DistlogError):
+        except asyncio.CancelledError, DistlogError:
             print_remark(GOES_ON)
             raise
 

@@ -455,7 +455,7 @@ async def consume_in_group(
                     is_printing = False
                     # The records count as processed when the next part is requested.
                     await wait_for_reader(output)
-        except (asyncio.CancelledError, BrokenPipeError):
+        except asyncio.CancelledError, BrokenPipeError:
             if not is_printing:
                 with suppress(TimeoutError, BrokenPipeError, DistlogError):
                     await asyncio.wait_for(until_read(output), LAST_READ_S)
@@ -467,7 +467,7 @@ async def consume_in_group(
 
 async def parts_of(
     records: GroupConsumer, count: int | None, printer: Printer
-) -> AsyncGenerator[Callable[[], Awaitable[bytes]], None]:
+) -> AsyncGenerator[Callable[[], Awaitable[bytes]]]:
     """Yield a function for each part of the records, which returns its lines as one text."""
     part_lines = PartLines(printer.lines_of)
 

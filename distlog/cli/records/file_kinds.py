@@ -91,6 +91,6 @@ def _begins_json(data: bytes) -> bool:
         json.loads(text)
     except json.JSONDecodeError as error:
         return error.pos == len(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True

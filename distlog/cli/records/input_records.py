@@ -150,7 +150,7 @@ class JsonReader:
             fields = _load_line(line)
         except UnicodeDecodeError as error:
             raise InvalidInput(location, encoding_problem(error)) from None
-        except (json.JSONDecodeError, RecursionError):
+        except json.JSONDecodeError, RecursionError:
             fields = None
         except ValueError as error:
             raise InvalidInput(location, f"cannot be read: {error}") from None
@@ -257,7 +257,7 @@ def _load_line(line: bytes) -> Any:
         fields = msgspec.json.decode(line)
         if plain_json(fields) == line:
             return fields
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     return load_json(line, refuses_repeats=True)
 

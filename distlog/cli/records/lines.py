@@ -27,7 +27,7 @@ PAUSE_S = 1.0
 
 async def read_lines(
     file: int, conversion: TextConversion | None = None
-) -> AsyncGenerator[list[bytes], None]:
+) -> AsyncGenerator[list[bytes]]:
     """Yield the lines of an open file in lists as they arrive, and [] when a pause begins.
 
     Raises RecordTooLarge for a line over 32 MiB, after yielding the lines before that line.
@@ -59,9 +59,7 @@ async def read_lines(
         yield [last]
 
 
-async def read_text(
-    file: int, conversion: TextConversion | None
-) -> AsyncGenerator[bytes | None, None]:
+async def read_text(file: int, conversion: TextConversion | None) -> AsyncGenerator[bytes | None]:
     chunks = read_chunks(file)
     async for chunk in chunks if conversion is None else unpacked(file, chunks, conversion.warn):
         yield chunk if conversion is None or chunk is None else conversion.text(chunk)
@@ -69,7 +67,7 @@ async def read_text(
         yield conversion.text(b"", is_last=True)
 
 
-async def read_chunks(file: int) -> AsyncGenerator[bytes | None, None]:
+async def read_chunks(file: int) -> AsyncGenerator[bytes | None]:
     """Yield the bytes of an open file, and None when a pause begins.
 
     The event loop continues while a pipe or a terminal has no data.

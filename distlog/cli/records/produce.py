@@ -308,7 +308,7 @@ def format_reader_of(namespace: argparse.Namespace) -> RecordReader | None:
     return LineReader(given, os.fsencode(separator or ""), headers, null)
 
 
-async def lines_of(file: int, namespace: argparse.Namespace) -> AsyncGenerator[list[bytes], None]:
+async def lines_of(file: int, namespace: argparse.Namespace) -> AsyncGenerator[list[bytes]]:
     """Yield the lines of the input."""
     # In a CSV file, a line end within quotes belongs to the value.
     conversion = TextConversion(print_remark, keeps_returns=namespace.format == "csv")
@@ -443,9 +443,7 @@ async def produce_at_expected_offset(
             summary.error = advice(problem, counted_as(namespace), count, doubtful)
 
 
-async def each_record(
-    file: int, namespace: argparse.Namespace
-) -> AsyncGenerator[InputRecord, None]:
+async def each_record(file: int, namespace: argparse.Namespace) -> AsyncGenerator[InputRecord]:
     """Yield the records of the input one at a time."""
     if namespace.format == "parquet":
         for record in parquet_records(file, namespace):

@@ -22,7 +22,7 @@ STEP_SIZE = 256 << 10
 # Makes zlib read the header and the checksum of gzip.
 GZIP_BITS = 16 + zlib.MAX_WBITS
 # The bytes of an input, with None where a pause begins.
-Chunks = AsyncGenerator[bytes | None, None]
+Chunks = AsyncGenerator[bytes | None]
 ZCAT = "pipe it through `zcat`, which passes lines on before their checksum is known"
 COPYING = (
     "the input is gzip, so nothing is written until it has ended and its checksum is right. If the "

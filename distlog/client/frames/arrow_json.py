@@ -108,7 +108,7 @@ class ArrowParser:
             return None
         if self._has_chosen_fields and size_max >= DEEP_SIZE_MIN and _has_deep_value(values):
             return None
-        if any(map(self._may_be_changed, _leaves(parsed), _leaves(structs))):
+        if any(map(self._may_be_changed, _leaves(parsed), _leaves(structs), strict=False)):
             return None
         return None if self._has_doubtful_value(structs, headers) else structs
 
@@ -224,7 +224,7 @@ def _has_deep_value(values: pa.Array) -> bool:
     try:
         nested = b"".join((b"[" * DEPTH_MARGIN, joined, b"]" * DEPTH_MARGIN))
         msgspec.json.decode(nested, type=msgspec.Raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return True
     return False
 

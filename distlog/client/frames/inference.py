@@ -82,7 +82,7 @@ def _loaded(decoder: msgspec.json.Decoder[Any], value: bytes | None) -> Any:
         return None
     try:
         return decoder.decode(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # This slower parser also takes NaN, and a byte-order mark.
         with suppress(ValueError, RecursionError):
             return json.loads(value.decode("utf-8-sig"), parse_float=_fraction)

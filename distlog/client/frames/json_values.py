@@ -77,7 +77,7 @@ def _parsed(text: str) -> Any:
     if MINUS_ZERO.search(text) is None:
         try:
             return USUAL_DECODER.decode(text)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             pass
     if "Inf" in text or "-NaN" in text:
         text = STRING_OR_ARROW_LITERAL.sub(
@@ -106,7 +106,7 @@ def stated_fields(header: bytes | None) -> Fields:
     """
     try:
         return given_fields(json.loads(header)) if header else {}
-    except (ValueError, TypeError, RecursionError, InvalidRequest):
+    except ValueError, TypeError, RecursionError, InvalidRequest:
         return {}
 
 

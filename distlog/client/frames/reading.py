@@ -24,7 +24,7 @@ from distlog.errors import InvalidRequest
 from distlog.records.kafka.columns import Numbers
 from distlog.records.kafka.reading import is_compacted
 
-Tables = AsyncGenerator[pa.Table, None]
+Tables = AsyncGenerator[pa.Table]
 # A large topic is sampled at both ends of this many partitions.
 # More would be costly, because a node sends ahead on each stream.
 SAMPLED_PARTITION_COUNT = 2

@@ -107,7 +107,7 @@ class _RowEncoder:
             return fields_of_payload(self._schema, b"\0")
         try:
             return protobuf_fields(self._schema.file.pool.FindMessageTypeByName(message))
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise SchemaMismatch(BRANCH_FIELD, f"there is no message {message!r:.60}") from None
 
     def encode(self, row: dict[str, Any]) -> bytes:
@@ -243,7 +243,9 @@ def _comparison_of_values(given: pa.DataType, stated: pa.DataType, schema_type: 
     if types.is_list(given):
         element = stated.value_type if types.is_list(stated) else JSON_TEXT
         item = _comparison(given.value_type, element, schema_type)
-        return lambda value, back: len(value) == len(back) and all(map(item, value, back))
+        return lambda value, back: (
+            len(value) == len(back) and all(map(item, value, back, strict=False))
+        )
     if types.is_nested(given):
 
         @cache

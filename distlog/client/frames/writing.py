@@ -95,7 +95,7 @@ def with_range_index(
         # Like pandas, ignore a range that was meant for other rows.
         if name is None or len(numbers) != row_count or str(name) in schema.names:
             return schema, batches
-    except (TypeError, ValueError, LookupError, OverflowError, RecursionError):
+    except TypeError, ValueError, LookupError, OverflowError, RecursionError:
         return schema, batches
     column = pa.field(str(name), pa.int64())
 

@@ -17,13 +17,12 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from distlog.base.runtime import SystemClock
 
 logger = logging.getLogger("distlog.client.callbacks")
 
-Result = TypeVar("Result")
 
 # For `flush` and `close`, a callback counts as stuck after this time.
 FLUSH_CALLBACK_TIMEOUT_S = 5.0
@@ -52,9 +51,6 @@ class Callback(Protocol):
 
     def is_from(self, origin: Origin, serial: float) -> bool:
         """Tell whether this is the callback of a producer's record before a serial."""
-
-
-Future = TypeVar("Future", bound=Callback)
 
 
 class _PostedCall:
@@ -223,7 +219,7 @@ def loop_callbacks() -> CallbackThread | None:
     return getattr(_current, "callbacks", None)
 
 
-def call_back(
+def call_back[Future: Callback](
     context: contextvars.Context, callback: Callable[[Future], object], future: Future
 ) -> None:
     """Run the callback of a future, but not in the event loop of a `SyncClient`."""
@@ -250,7 +246,7 @@ def call_aside(function: Callable[[], object]) -> None:
         function()
 
 
-def report(callback: Callable[[Result], object], argument: Result) -> None:
+def report[Result](callback: Callable[[Result], object], argument: Result) -> None:
     """Call a function of the program, but not in the event loop of a `SyncClient`."""
     if callbacks := loop_callbacks():
         callbacks.offer(callback, argument)

@@ -10,17 +10,15 @@ one copy at a time, which lives as long as the program refers to it.
 from __future__ import annotations
 
 import copy
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 from distlog import errors
 
-Error = TypeVar("Error", bound=BaseException)
-
 _copies: WeakKeyDictionary[BaseException, ref[Any]] = WeakKeyDictionary()
 
 
-def copy_of(error: Error) -> Error:
+def copy_of[Error: BaseException](error: Error) -> Error:
     """Return the error to show in place of a stored one, with the very same `__cause__`.
 
     An exception of the program is returned itself, even if its class extends `DistlogError`.

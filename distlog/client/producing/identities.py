@@ -16,7 +16,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
@@ -40,8 +39,8 @@ from distlog.errors import (
 )
 from distlog.records.producer_ids import EPOCH_PARTITION_COUNT_MAX
 
-Response = TypeVar(
-    "Response", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse, log_pb2.TransactResponse
+type WriteResponse = (
+    log_pb2.ProduceResponse | log_pb2.ProduceBatchResponse | log_pb2.TransactResponse
 )
 
 IDENTITY_COUNT_MAX = 16
@@ -77,7 +76,7 @@ class ProducerIdentity:
 
 
 @dataclass(slots=True, eq=False)
-class Delivery(Generic[Response]):
+class Delivery[Response: WriteResponse]:
     """A request that must take effect exactly once, and the function that sends it."""
 
     # The request, or the appends of a transaction.
@@ -123,7 +122,7 @@ class IdentityPool:
         # The id of the first identity, which no other client has; 0 until there is one.
         self.first_producer_id = 0
 
-    async def deliver(self, delivery: Delivery[Response]) -> Response:
+    async def deliver[Response: WriteResponse](self, delivery: Delivery[Response]) -> Response:
         """Send a request until it has taken effect exactly once; return the response.
 
         Raises OutcomeUnknown if the request may have taken effect at the deadline.  After any other
@@ -162,7 +161,9 @@ class IdentityPool:
             self.first_producer_id = self.first_producer_id or identity.producer_id
             return await self._deliver(identity, delivery)
 
-    async def finish(self, delivery: Delivery[Response], deadline: Deadline) -> bool:
+    async def finish[Response: WriteResponse](
+        self, delivery: Delivery[Response], deadline: Deadline
+    ) -> bool:
         """Complete a request that its caller has given up, if that request is in doubt.
 
         Returns whether the request has taken effect.  Raises OutcomeUnknown.
@@ -174,7 +175,9 @@ class IdentityPool:
         await self.deliver(delivery)
         return True
 
-    async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Response]) -> Response:
+    async def _deliver[Response: WriteResponse](
+        self, identity: ProducerIdentity, delivery: Delivery[Response]
+    ) -> Response:
         appends = delivery.appends
         # Whether the request was sent before, so that its partition may already hold it.
         is_in_doubt = delivery.identity is identity
@@ -227,7 +230,7 @@ class IdentityPool:
             raise AnswerInvalid(logs[0][0], problem)
         return answer
 
-    async def _follow(
+    async def _follow[Response: WriteResponse](
         self,
         identity: ProducerIdentity,
         delivery: Delivery[Response],
@@ -253,7 +256,7 @@ class IdentityPool:
                     raise OutcomeUnknown(failure_text(error)) from None
             await asyncio.sleep(pause_s)
 
-    async def _owner_of(self, delivery: Delivery[Response]) -> Routing:
+    async def _owner_of[Response: WriteResponse](self, delivery: Delivery[Response]) -> Routing:
         """Return the shard that can recognise a repeat.  Raises OutcomeUnknown if none can."""
         # A move may switch its topics between two lookups, so a separation must show twice.
         for _ in range(2):
@@ -262,7 +265,9 @@ class IdentityPool:
                 return self._routing.of_shard(owners.pop())
         raise OutcomeUnknown("its response was lost, and then a move separated its partitions")
 
-    async def _look_up_owners(self, delivery: Delivery[Response]) -> set[int]:
+    async def _look_up_owners[Response: WriteResponse](
+        self, delivery: Delivery[Response]
+    ) -> set[int]:
         controller = self._routing.of_shard(CONTROLLER)
         placements = {
             topic: await placement_of(controller, topic, delivery.deadline, age_max_s=0)
@@ -275,7 +280,7 @@ class IdentityPool:
         return {placements[topic].shards[partition] for topic, partition in delivery.partitions}
 
 
-def _write(
+def _write[Response: WriteResponse](
     routing: Routing, delivery: Delivery[Response], failed: Callable[[DistlogError], None]
 ) -> Awaitable[Response]:
     return retries.at_leader(

@@ -31,7 +31,12 @@ from distlog.api.record_size import size_metadata
 from distlog.api.status import error_from_message
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import header_pairs
-from distlog.client.producing.identities import IDENTITY_COUNT_MAX, Delivery, IdentityPool, Response
+from distlog.client.producing.identities import (
+    IDENTITY_COUNT_MAX,
+    Delivery,
+    IdentityPool,
+    WriteResponse,
+)
 from distlog.client.producing.pacing import Pacing, wait_at_most
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.producing.repeats import RepeatableWrite
@@ -353,7 +358,9 @@ class SingleRecords:
         delivery = self._noted(calls, Delivery([request], send, deadline, span))
         return SharedBlock(calls, delivery, of_several=request.partition_count > 1)
 
-    def _noted(self, calls: Sequence[Call], delivery: Delivery[Response]) -> Delivery[Response]:
+    def _noted[Response: WriteResponse](
+        self, calls: Sequence[Call], delivery: Delivery[Response]
+    ) -> Delivery[Response]:
         """Tell the callers that may send their records again which request carries them."""
         for call in calls:
             if call.write is not None:

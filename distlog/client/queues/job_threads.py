@@ -73,7 +73,7 @@ def _call_in(frame: FrameType, job: Job) -> ThreadCall | None:
         future = item.future
         # The task is the function together with its arguments.
         function = item.task[0]
-    except (KeyError, AttributeError):
+    except KeyError, AttributeError:
         # The thread is idle.
         return None
     if pool is None or future.done() or not _runs_for(job, function, WRAPPER_COUNT_MAX):

@@ -199,7 +199,7 @@ class TableFollower:
             attempt += 1
             try:
                 is_complete = await load.catch_up(topic, asked_at)
-            except (OffsetOutOfRange, TopicNotFound):
+            except OffsetOutOfRange, TopicNotFound:
                 if attempt >= LOAD_COUNT_MAX:
                     raise
                 continue

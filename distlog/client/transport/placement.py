@@ -14,7 +14,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
@@ -36,7 +36,6 @@ from distlog.errors import (
     WrongShard,
 )
 
-Result = TypeVar("Result")
 # A client that has used more topics forgets their placements, and asks again.
 PLACEMENT_COUNT_MAX = 10_000
 # The errors of a shard that may have lost a partition, and cannot say so.
@@ -153,7 +152,7 @@ async def routing_for(
     return routing.of_shard(shards[partition] if partition < len(shards) else CONTROLLER)
 
 
-async def at_partition(
+async def at_partition[Result](
     routing: Routing,
     topic: str,
     partition: int,
@@ -176,7 +175,7 @@ async def at_partition(
         await asyncio.sleep(pause_s)
 
 
-async def read_partition(
+async def read_partition[Result](
     routing: Routing,
     topic: str,
     partition: int,

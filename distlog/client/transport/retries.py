@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -28,8 +27,6 @@ from distlog.errors import (
     Unreachable,
 )
 
-Response = TypeVar("Response")
-Refusal = TypeVar("Refusal", bound=DistlogError)
 # Gets the shard and the error of a failed attempt.  Raises WrongShard if the call must leave.
 OwnerCheck = Callable[[Routing, DistlogError], Awaitable[None]]
 
@@ -51,7 +48,7 @@ async def wait_for_any_node(routing: Routing, deadline: Deadline) -> None:
             await asyncio.sleep(pause_s)
 
 
-async def at_leader(
+async def at_leader[Response](
     routing: Routing,
     call: Callable[[RemoteNode, float], Awaitable[Response]],
     deadline: Deadline,
@@ -119,7 +116,7 @@ async def at_leader(
         await asyncio.sleep(pause_s)
 
 
-async def search_at_leader(
+async def search_at_leader[Response](
     routing: Routing, call: Callable[[RemoteNode, float], Awaitable[Response]], deadline: Deadline
 ) -> Response:
     """As `at_leader`, for a call that may search the object store for longer than one attempt.
@@ -139,7 +136,7 @@ async def search_at_leader(
     return await at_leader(routing, attempt, deadline, failed=failed)
 
 
-async def change(
+async def change[Response, Refusal: DistlogError](
     routing: Routing,
     call: Callable[[RemoteNode, float], Awaitable[Response]],
     deadline: Deadline,
@@ -170,7 +167,7 @@ async def change(
         raise OutcomeUnknown(f"a response was lost, and the retry was refused: {refusal}") from None
 
 
-async def read(
+async def read[Response](
     routing: Routing,
     call: Callable[[RemoteNode, float], Awaitable[Response]],
     deadline: Deadline,

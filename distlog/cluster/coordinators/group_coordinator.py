@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from distlog.base.stalls import Stalls
 from distlog.base.throttle import Throttle
@@ -91,8 +91,6 @@ from distlog.state.machine import StateMachine
 
 logger = logging.getLogger("distlog.consensus.group_coordinator")
 
-Response = TypeVar("Response")
-Group = TypeVar("Group", bound=ClassicGroup | CooperativeGroup)
 # The protocol of each kind of group, as errors name it.
 PROTOCOL_NAMES = {
     ClassicGroup: "Kafka's protocol (group.protocol=classic)",
@@ -288,7 +286,7 @@ class GroupCoordinator:
         self._changed(name, running)
         return await self._answer(name, running, group, reply, future)
 
-    async def _answer(
+    async def _answer[Response](
         self,
         name: str,
         running: _Running,
@@ -701,7 +699,9 @@ class GroupCoordinator:
             return self._begin(stored, CooperativeGroup)
         return self._begin(stored, ClassicGroup)
 
-    def _enter(self, name: str, kind: type[Group]) -> tuple[_Running, Group]:
+    def _enter[Group: ClassicGroup | CooperativeGroup](
+        self, name: str, kind: type[Group]
+    ) -> tuple[_Running, Group]:
         """Return the group that a client wants to join, creating it if needed.
 
         Raises GroupProtocolMismatch.
@@ -772,7 +772,9 @@ class GroupCoordinator:
                 return
         raise Overloaded("consumer groups with members", STORED.group_count_max)
 
-    def _begin(self, stored: StoredGroup, kind: type[Group]) -> _Running:
+    def _begin[Group: ClassicGroup | CooperativeGroup](
+        self, stored: StoredGroup, kind: type[Group]
+    ) -> _Running:
         group: ClassicGroup | CooperativeGroup
         name = stored.name
         if issubclass(kind, CooperativeGroup):
@@ -865,7 +867,9 @@ class GroupCoordinator:
         self._changed(name, running)
 
 
-def _reply_to(future: asyncio.Future[Response]) -> Callable[[Response | DistlogError], None]:
+def _reply_to[Response](
+    future: asyncio.Future[Response],
+) -> Callable[[Response | DistlogError], None]:
     """Return a callback that completes `future` with a reply or an error, unless it is done."""
 
     def reply(response: Response | DistlogError) -> None:

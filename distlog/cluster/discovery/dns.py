@@ -210,7 +210,7 @@ class DnsDiscovery(DiscoveryBase):
                 async with asyncio.timeout(self._settings.ask_timeout_s):
                     description, run = await self._ask(address, self._name)
                 check_readable(description, run)
-            except (DistlogError, OSError, TimeoutError):
+            except DistlogError, OSError, TimeoutError:
                 return None
         return Sighting(description, Liveness.ALIVE, run)
 

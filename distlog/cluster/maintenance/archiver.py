@@ -667,7 +667,7 @@ class Archiver:
             if not is_damage(failure):
                 raise
             return False
-        except (CorruptBatch, DiskFailed, InvalidRequest):
+        except CorruptBatch, DiskFailed, InvalidRequest:
             # The local copy is damaged, or has just been deleted.
             return False
         return True

@@ -314,7 +314,7 @@ def parse_heartbeat(data: bytes) -> Heartbeat:
     """Parse an object.  Anything else than a heartbeat counts as one that never changes."""
     try:
         return msgspec.json.decode(data, type=Heartbeat)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return Heartbeat()
 
 

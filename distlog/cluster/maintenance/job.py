@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.base.runtime import Clock
 from distlog.base.tasks import Tasks
 
-T = TypeVar("T")
 Round = Coroutine[Any, Any, None]
 
 
@@ -52,7 +51,7 @@ class Job:
         await self._ticked.wait()
 
 
-async def paced(items: Sequence[T], count: int) -> AsyncIterator[T]:
+async def paced[T](items: Sequence[T], count: int) -> AsyncIterator[T]:
     """Yield the items, and let the event loop run after every `count` of them."""
     for number, item in enumerate(items, 1):
         yield item

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -24,7 +24,6 @@ from distlog.errors import DistlogError
 from distlog.records.block import crc32c_of_bytes
 from distlog.storage.stored_batch import StoredBatch
 
-Result = TypeVar("Result")
 # The file has this name only while it is created.
 FILE_NAME = "queue-cache"
 SIZE_MAX = 4 << 30
@@ -84,7 +83,7 @@ class DiskCache:
             return range(0)
         return range(entry.first, entry.end)
 
-    async def read(
+    async def read[Result](
         self, key: Hashable, offset: int, decode: Callable[[list[StoredBatch]], Result]
     ) -> Result | None:
         """Decode the batches of `offsets_around` in the worker.  Return None if the file fails."""
@@ -176,7 +175,7 @@ class DiskCache:
         self._by_key.clear()
 
 
-def _read(
+def _read[Result](
     file: DiskFile, entry: _Entry, decode: Callable[[list[StoredBatch]], Result]
 ) -> Result | None:
     try:

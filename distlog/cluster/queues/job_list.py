@@ -279,4 +279,4 @@ def _parts_of(position: Position, first: int, end: int) -> Iterator[tuple[RowArr
 def _offsets_of(rows: RowArray, within: range) -> Iterable[int]:
     firsts = np.maximum(rows["first"], within.start).tolist()
     ends = np.minimum(rows["end"], within.stop).tolist()
-    return chain.from_iterable(map(range, firsts, ends))
+    return chain.from_iterable(map(range, firsts, ends, strict=False))

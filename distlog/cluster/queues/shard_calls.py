@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterator, Mapping
-from typing import TypeVar
 
 from distlog.base.tasks import Tasks, left_to_caller
 from distlog.cluster.shards.links import Links, Method
@@ -17,11 +16,8 @@ from distlog.state.tables import State
 SHARD_TIMEOUT_S = 4.0
 RETRY_DELAY_S = 0.2
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 
-
-async def call_shard(
+async def call_shard[Request, Response](
     links: Links,
     shard: int,
     method: Method[Request, Response],
@@ -43,7 +39,7 @@ async def call_shard(
         ) from None
 
 
-async def call_shards(
+async def call_shards[Request, Response](
     links: Links,
     method: Method[Request, Response],
     requests: Mapping[int, Request],

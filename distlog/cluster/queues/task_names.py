@@ -34,6 +34,6 @@ def task_in(value: bytes) -> Task | None:
     """Return the task in the value of a record; None if the value is anything else."""
     try:
         headers = msgspec.json.decode(value, type=_Envelope).headers
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return Task(headers.task[:NAME_LENGTH_MAX], headers.id[:NAME_LENGTH_MAX])

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.base.runtime import Worker
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.attachment import Attachment
-
-Result = TypeVar("Result")
 
 
 class ReadWorker:
@@ -22,7 +20,7 @@ class ReadWorker:
         self._attachment = attachment
         self._worker = worker
 
-    async def submit(self, step: Callable[..., Result], *arguments: Any) -> Result:
+    async def submit[Result](self, step: Callable[..., Result], *arguments: Any) -> Result:
         """Return the result of a step.  Raises NoLeader if the node gives up its state."""
         replica = self._attachment.replica
         result = await self._worker.submit(step, *arguments)

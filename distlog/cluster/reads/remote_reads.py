@@ -26,7 +26,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore, damaged_object
 from distlog.base.runtime import Clock, Worker
@@ -54,7 +54,6 @@ from distlog.storage.stored_batch import StoredBatch
 
 logger = logging.getLogger("distlog.consensus.archive")
 
-Result = TypeVar("Result")
 # The cache of batches.  It must hold the largest batch, or that batch's reader would never finish.
 CACHE_SIZE = 64 << 20
 # Streams begin no download while this many bytes are downloading or unread.
@@ -261,10 +260,10 @@ class RemoteReads:
     def _cached_row(self, source: _Source, offset: int) -> BatchRow | None:
         try:
             return self._segment(source._replace(lane=None)).batch_of(offset)
-        except (_NotCached, CorruptBatch):
+        except _NotCached, CorruptBatch:
             return None
 
-    def _use(self, source: _Source, use: Callable[[Segment], Result]) -> Result:
+    def _use[Result](self, source: _Source, use: Callable[[Segment], Result]) -> Result:
         key = source.key
         if self._store is None:
             raise self._failed(key, no_store())
@@ -566,10 +565,7 @@ def _first_range(store: ObjectStore, key: str, listing: SegmentListing) -> bytes
     return first
 
 
-Key = TypeVar("Key")
-
-
-def _remember(table: OrderedDict[Key, Result], key: Key, value: Result) -> None:
+def _remember[Key, Result](table: OrderedDict[Key, Result], key: Key, value: Result) -> None:
     table[key] = value
     table.move_to_end(key)
     if len(table) > OBJECT_COUNT_MAX:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.read_worker import ReadWorker
@@ -22,7 +21,6 @@ from distlog.state.topics import Partition
 from distlog.storage.read_plan import FoundRecord, first_not_before
 from distlog.storage.stored_batch import StoredBatch
 
-Result = TypeVar("Result")
 # The bytes that one step reads on the event loop.
 STEP_SIZE = 1 << 20
 # The first batches usually have the record, so steps in the object store double from this size.
@@ -213,7 +211,7 @@ class Searches:
             offset = batches[-1].next_offset
         return None
 
-    async def _downloaded(self, partition: Partition, read: Callable[[], Result]) -> Result:
+    async def _downloaded[Result](self, partition: Partition, read: Callable[[], Result]) -> Result:
         while True:
             try:
                 return read()

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.base.runtime import Worker
-
-Result = TypeVar("Result")
 
 
 class StoreWorkers:
@@ -24,7 +22,7 @@ class StoreWorkers:
         self._loads: dict[Worker, int] = {}
         self._is_closed = False
 
-    def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
+    def submit[Result](self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
         """Run a call in the worker that has the fewest unfinished calls.
 
         Cancelling the future does not stop the call.

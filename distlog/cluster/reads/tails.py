@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from distlog.errors import DistlogError, Overloaded, TopicNotFound
 
-Key = TypeVar("Key", bound=Hashable)
 
-
-class Watch(Generic[Key]):
+class Watch[Key: Hashable]:
     """Collects the changes of many logs for one reader, also between its waits.
 
     The cost of a wait then does not grow with the number of logs.
@@ -75,7 +73,7 @@ class Tails:
                 if not waiting:
                     self.waiting.pop(partition_id, None)
 
-    def watch(self, partition_id: int, key: Key, watch: Watch[Key]) -> None:
+    def watch[Key: Hashable](self, partition_id: int, key: Key, watch: Watch[Key]) -> None:
         """Add `key` to `watch.changed` at the next change of the partition, and only then.
 
         A partition changes when it grows, is trimmed or is deleted, or a transaction ends in it.

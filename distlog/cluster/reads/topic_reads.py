@@ -140,7 +140,7 @@ class TopicReads:
             return -1
         try:
             return self._attachment.partition(partition).log.batch_of(offset).timestamp_ms
-        except (DistlogError, OSError):
+        except DistlogError, OSError:
             return -1
 
     def end_of_term(self, partition: TopicPartition, term: int) -> int:

@@ -202,7 +202,7 @@ def _encoded(schema: Schema, new: NewValue) -> bytes:
         value = load_json(new.json, refuses_repeats=True)
         is_named = isinstance(value, dict) and "@type" in value
         return schema.encode(value, "" if is_named else new.message)
-    except (SchemaMismatch, ValueError):
+    except SchemaMismatch, ValueError:
         # People type a string key without its quotes.  But faulty JSON must not count as a string.
         if new.is_key and not new.json.lstrip().startswith(("{", "[", '"')):
             with suppress(SchemaMismatch):

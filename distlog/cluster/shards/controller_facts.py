@@ -6,7 +6,7 @@ Kafka's tools ask any node for these facts, so a node of a data shard asks the c
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
@@ -17,8 +17,6 @@ from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import CATCH_UP_S, Shards
 from distlog.errors import OutcomeUnknown, ShardUnavailable
 from distlog.state.groups.timing import GroupTiming
-
-Answer = TypeVar("Answer")
 
 
 class GroupSettings(NamedTuple):
@@ -99,7 +97,7 @@ class ControllerFacts:
         ]
         return Quorum(status.leader_id, status.term, status.commit_index, members)
 
-    async def _ask(self, method: Method[None, Answer]) -> Answer:
+    async def _ask[Answer](self, method: Method[None, Answer]) -> Answer:
         try:
             return await self._shards.links.call(CONTROLLER, method, None, CATCH_UP_S)
         except OutcomeUnknown as error:

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -73,12 +73,9 @@ FIRST_SHARD_REMEDY = (
     "needs --bootstrap"
 )
 
-RequestBody = TypeVar("RequestBody")
-ResponseBody = TypeVar("ResponseBody")
-
 
 @dataclass(frozen=True, slots=True)
-class Method(Generic[RequestBody, ResponseBody]):
+class Method[RequestBody, ResponseBody]:
     """A call between shards.  msgspec encodes its request and its response."""
 
     name: str
@@ -365,7 +362,7 @@ class Links:
 
     # --- Calling ----------------------------------------------------------------------------------
 
-    async def call(
+    async def call[RequestBody, ResponseBody](
         self,
         shard: int,
         method: Method[RequestBody, ResponseBody],
@@ -467,7 +464,7 @@ class Links:
 
     # --- Answering --------------------------------------------------------------------------------
 
-    def serve(
+    def serve[RequestBody, ResponseBody](
         self,
         method: Method[RequestBody, ResponseBody],
         handler: Callable[[Origin, RequestBody], Awaitable[ResponseBody]],

@@ -6,7 +6,6 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from distlog.cluster.reads.status import (
     Consistency,
@@ -34,8 +33,6 @@ DESCRIBE = Method("DescribePartitions", list[int], dict[int, PartitionDescriptio
 FIND_TIME = Method("OffsetForTime", tuple[int, int], OffsetAtTime)
 # The request has the id of a partition, and an offset.
 FIND_WAITING = Method("WaitingSince", tuple[int, int], tuple[int | None])
-
-Found = TypeVar("Found")
 
 
 class Owners:
@@ -67,7 +64,9 @@ class Owners:
             by_shard[self._attachment.state.ownership.shard_of(partition_id)].append(partition_id)
         found: dict[int, PartitionDescription] = {}
         if by_shard:
-            for answer in await asyncio.gather(*map(self._ask, by_shard, by_shard.values())):
+            for answer in await asyncio.gather(
+                *map(self._ask, by_shard, by_shard.values(), strict=False)
+            ):
                 found.update(answer)
         return found
 
@@ -142,13 +141,13 @@ class Owners:
         (since_ms,) = await self._search(FIND_WAITING, partition, offset)
         return since_ms
 
-    async def _search(
+    async def _search[Found](
         self, method: Method[tuple[int, int], Found], partition: ForeignPartition, argument: int
     ) -> Found:
         request = partition.partition_id, argument
         try:
             return await self._links.call(partition.shard, method, request, SEARCH_TIMEOUT_S)
-        except (OutcomeUnknown, WrongShard):
+        except OutcomeUnknown, WrongShard:
             raise self.unavailable(partition.shard) from None
 
     def _find(self, name: TopicPartition) -> Partition | ForeignPartition:

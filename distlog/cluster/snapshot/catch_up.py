@@ -18,7 +18,6 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from distlog.base.backoff import Backoff
 from distlog.base.runtime import Clock
@@ -56,8 +55,6 @@ NOTED_PER_STEP = 1000
 LEFTOVERS_INTERVAL_S = 60.0
 # How long the node waits for the leader to confirm that it has all records.
 CONFIRM_TIMEOUT_S = 10.0
-
-Result = TypeVar("Result")
 
 
 class CatchUp:
@@ -334,7 +331,7 @@ class Leftovers:
         try:
             async with asyncio.timeout(CONFIRM_TIMEOUT_S):
                 await self._confirm()
-        except (DistlogError, TimeoutError):
+        except DistlogError, TimeoutError:
             # This node may lack records, and need the staged segments.
             return
         async with self._staging.lock:
@@ -344,5 +341,5 @@ class Leftovers:
         self.counters["cleared"] += 1
         logger.info("what was staged for a copy is not needed and was removed")
 
-    def _on_disk(self, operation: Callable[[], Result]) -> Awaitable[Result]:
+    def _on_disk[Result](self, operation: Callable[[], Result]) -> Awaitable[Result]:
         return self._staging.write_worker.submit(operation)

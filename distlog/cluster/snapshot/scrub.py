@@ -297,7 +297,7 @@ class Scrub:
                     self._disk, directory, target.base_offset, row_count=target.batch_count
                 )
             )
-        except (DiskFailed, DescriptorsExhausted, StorageFull):
+        except DiskFailed, DescriptorsExhausted, StorageFull:
             # The segment was trimmed meanwhile, or the node lacks descriptors or space.  In the
             # second case, the next pass tries again.
             return

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.base.disk import WRITE_BACK_SIZE
 from distlog.base.runtime import Worker
@@ -54,9 +54,6 @@ LONG_LIST_COUNT = 100
 CHECKPOINT_SIZE_MAX = 1 << 30
 TABLE_SIZE_MAX = 2 << 30
 ALL_OFFSETS = range(1 << 64)
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 class LogSegment(NamedTuple):
@@ -199,7 +196,9 @@ class SegmentFetcher:
             raise self.invalid_answer(f"of the segments of log {partition_id}: {problem}")
         return listing
 
-    async def on_list(self, count: int, function: Callable[..., Result], *args: object) -> Result:
+    async def on_list[Result](
+        self, count: int, function: Callable[..., Result], *args: object
+    ) -> Result:
         """Run a function that walks a list of `count` segments."""
         if count < LONG_LIST_COUNT:
             return function(*args)
@@ -538,7 +537,7 @@ def _unless_lacking(lacks: Callable[[TransferFailed], None]) -> Iterator[None]:
         lacks(error)
 
 
-async def _for_each(
+async def _for_each[Item](
     items: Sequence[Item], action: Callable[[Item], Awaitable[None]], count_max: int
 ) -> None:
     """Run an action for each item, up to `count_max` at once.  The first error ends them all."""

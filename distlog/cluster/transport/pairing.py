@@ -20,7 +20,7 @@ its successor.  But nobody then answers on that connection, and both sides dial 
 
 from __future__ import annotations
 
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from distlog.cluster.transport.handshake import Greeting
 
@@ -37,10 +37,7 @@ class Greeted(Protocol):
         """The greeting of the far end, if it was received."""
 
 
-Link = TypeVar("Link", bound=Greeted)
-
-
-class Pairing(Generic[Link]):
+class Pairing[Link: Greeted]:
     """The connections between this node and one peer, from this node's side."""
 
     def __init__(self, own_id: str, peer_id: str) -> None:

@@ -244,7 +244,7 @@ def parse_seconds(value: object) -> float:
         raise ValueError("must be a number of seconds")
     try:
         seconds = float(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         seconds = math.nan
     if not math.isfinite(seconds):
         raise ValueError("must be a number of seconds")

@@ -165,7 +165,7 @@ class JoinProcess:
             try:
                 async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                     found, _ = await self._interfaces.ask_node(address)
-            except (DistlogError, OSError):
+            except DistlogError, OSError:
                 continue
             is_same_shard = found.shard == self._settings.shard
             if is_same_shard and found.cluster_id not in ("", own_id, last_id):

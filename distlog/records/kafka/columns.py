@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cache
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from distlog.base.lazy_numpy import np
 from distlog.records.kafka.records import ATTRIBUTES_MAX, SIZE_GROUPS, TIME_GROUPS
@@ -17,7 +17,7 @@ from distlog.records.kafka.records import ATTRIBUTES_MAX, SIZE_GROUPS, TIME_GROU
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-Numbers: TypeAlias = "npt.NDArray[np.int64]"
+type Numbers = npt.NDArray[np.int64]
 
 # With fewer records than this, reading one after the other is faster.
 COLUMNS_COUNT_MIN = 24
@@ -69,7 +69,9 @@ class ColumnReader:
         self._data = data
         # The uint64 at each position: the eight bytes from there on, as one number.  It is
         # little-endian, like the groups of a varint.
-        self._uint64s = np.ndarray(len(data) - 7, dtype="<u8", buffer=data, strides=(1,))
+        self._uint64s: npt.NDArray[np.uint64] = np.ndarray(
+            len(data) - 7, dtype="<u8", buffer=data, strides=(1,)
+        )
 
     def read(self, position: int, count: int, index: int = 0, *, offset_count: int = 0) -> Columns:
         """Read `count` records, 1 or more, from `position` on.

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from distlog.base.lazy_numpy import np
 from distlog.records import tags
@@ -23,7 +23,7 @@ from distlog.records.kafka.encoding import put_varints, varint_sizes
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-Octets: TypeAlias = "npt.NDArray[np.uint8]"
+type Octets = npt.NDArray[np.uint8]
 
 # A size of four groups of 7 bits exceeds that of any record.
 SIZE_SHIFT_MAX = 21

@@ -120,7 +120,7 @@ def converted_singly(frames: bytes | memoryview, record_count: int, attributes: 
     data = split_exactly(bytes(frames), record_count)
     if attributes & ATTRIBUTE_STRUCTURED:
         return b"".join([encode_record(index, *_fields(each)) for index, each in enumerate(data)])
-    return b"".join(map(encode_record, range(record_count), data))
+    return b"".join(map(encode_record, range(record_count), data, strict=False))
 
 
 def native_records(

@@ -116,7 +116,7 @@ def kafka_block(records: Sequence[bytes]) -> Block:
         data = encode_all_placed(np.arange(len(records)), fields, np.array(times) - first)
     else:
         deltas_ms = [time - first for time in times]
-        data = b"".join(map(encode_placed, range(len(records)), fields, deltas_ms))
+        data = b"".join(map(encode_placed, range(len(records)), fields, deltas_ms, strict=False))
     return Block.from_kafka(encode_batch(data, len(records), 0, 0, first, 0, greatest - first))
 
 

@@ -346,7 +346,7 @@ def records_if(
     if is_wanted and count >= RUN_COUNT * RUN_COST:
         try:
             starts, _ = ColumnReader(data).record_starts(position, count)
-        except (Malformed, IndexError):
+        except Malformed, IndexError:
             raise BatchMalformed(SIZES_WRONG) from None
         bounds = [*starts[::RUN_COUNT].tolist(), len(data)]
         runs = [
@@ -386,7 +386,7 @@ class LazyBatch:
         self.size = len(data)
         try:
             self._starts, _ = walk(data, position, count)
-        except (Malformed, IndexError):
+        except Malformed, IndexError:
             raise BatchMalformed(SIZES_WRONG) from None
 
     def record(self, row: int) -> KafkaRecord:

@@ -105,7 +105,7 @@ def timestamp_delta(data: bytes, position: int) -> int:
             position += 1
         delta, _ = _varint(data, position + 2, TIME_GROUPS)
         return delta
-    except (_Malformed, IndexError):
+    except _Malformed, IndexError:
         raise BatchMalformed("the time of a record cannot be read") from None
 
 

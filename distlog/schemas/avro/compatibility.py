@@ -113,7 +113,9 @@ class _Checker(library.ReaderWriterCompatibilityChecker):
             # A recursive type reaches this pair again, and then gets this provisional answer.
             self._same_shapes[pair] = outline == writer_outline
             if outline == writer_outline:
-                self._same_shapes[pair] = all(map(self._has_same_shape, parts, writer_parts))
+                self._same_shapes[pair] = all(
+                    map(self._has_same_shape, parts, writer_parts, strict=False)
+                )
         return self._same_shapes[pair]
 
     def explain(self, reader: Any, writer: Any, path: str) -> Iterator[Incompatibility]:

@@ -152,7 +152,7 @@ class Naming:
         """Return a value of `read_branches` as `read` or `decode` gives it."""
         try:
             return self._shown(value, schema)
-        except (TypeError, LookupError, AttributeError, StopIteration):
+        except TypeError, LookupError, AttributeError, StopIteration:
             # Only an imported schema can have this fault.
             raise SchemaMismatch("value", "its schema has a field or a branch twice") from None
 

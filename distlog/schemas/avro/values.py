@@ -341,7 +341,7 @@ class Preparation:
     def _float(self, value: Any, kind: str) -> float:
         try:
             number = float(value)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             raise _Mismatch(f"the number is out of the range of {kind}") from None
         if not isinstance(value, float):
             self._note(CONVERTED)
@@ -376,7 +376,7 @@ class Preparation:
             if isinstance(value, datetime | time):
                 self._check_time(value, given, logical)
             return stored_value(value, schema, logical)
-        except (ValueError, ArithmeticError, LookupError, TypeError):
+        except ValueError, ArithmeticError, LookupError, TypeError:
             raise _type_mismatch(value, schema) from None
 
     def _check_time(self, value: datetime | time, given: Any, logical: str) -> None:

@@ -467,7 +467,7 @@ def _has_same(
 ) -> bool:
     def are_same(left: Any, right: Any) -> bool:
         if isinstance(left, list) and isinstance(right, list):
-            return len(left) == len(right) and all(map(are_same, left, right))
+            return len(left) == len(right) and all(map(are_same, left, right, strict=False))
         if isinstance(left, dict | bool) and isinstance(right, dict | bool):
             return _is_same(one.child(left), other.child(right), assumed)
         return bool(left == right)

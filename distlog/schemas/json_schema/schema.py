@@ -60,7 +60,7 @@ class JsonSchema:
             self.root = Part(document, self._validator, registry.resolver(root.id() or ""))
             if not lenient:
                 _check_references(self.root)
-        except (SchemaInvalid, RecursionError):
+        except SchemaInvalid, RecursionError:
             raise
         except Exception as error:
             raise invalid_schema(error) from None

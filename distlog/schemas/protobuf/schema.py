@@ -116,7 +116,7 @@ class ProtobufSchema:
             raise SchemaMismatch("value", f"it is {name}, not {into.DESCRIPTOR.full_name}")
         try:
             return (into or self._class(name)).FromString(payload[start:])
-        except (DecodeError, UnicodeError):
+        except DecodeError, UnicodeError:
             raise SchemaMismatch(
                 "value", shortened(f"it is no {name}, or nested too deeply")
             ) from None
@@ -267,7 +267,7 @@ class _Imports:
         else:
             try:
                 file = FileDescriptorProto.FromString(descriptor or base64.b64decode(text))
-            except (ValueError, DecodeError):
+            except ValueError, DecodeError:
                 raise invalid_schema(
                     "it is neither .proto text nor a descriptor in base64"
                 ) from None

@@ -81,7 +81,7 @@ def prepared(value: Any, message: Any, path: str = "") -> Any:
 def _packed(value: dict[str, Any], pool: Any, path: str) -> Any:
     try:
         message = pool.FindMessageTypeByName(str(value[TYPE_KEY]).rpartition("/")[2])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return value
     if message.file.name in (STRUCTS, WRAPPERS) or message.full_name == ANY:
         return value | {"value": prepared(value.get("value"), message, path)}

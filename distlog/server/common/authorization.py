@@ -277,5 +277,5 @@ async def follow_policy(
         try:
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 await policy.catch_up()
-        except (DistlogError, TimeoutError):
+        except DistlogError, TimeoutError:
             await asyncio.sleep(CATCH_UP_PAUSE_S)

@@ -20,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from distlog.base.runtime import Result, timed
+from distlog.base.runtime import timed
 from distlog.base.tasks import Tasks, left_to_caller
 from distlog.base.token_bucket import TokenBucket
 from distlog.errors import QuotaExceeded
@@ -304,7 +304,7 @@ class Meter:
         return self._throttled_until_s > since_s, self.used_at_s > since_s, self._totals[TIME]
 
 
-def charged(meter: Meter | None, job: Callable[[], Result]) -> Callable[[], Result]:
+def charged[Result](meter: Meter | None, job: Callable[[], Result]) -> Callable[[], Result]:
     """Wrap a job for a worker, so that its running time is charged to the client.
 
     The time is measured because the size of a compressed batch does not tell how long it takes.

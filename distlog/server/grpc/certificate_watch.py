@@ -164,12 +164,12 @@ class CertificateWatch:
         try:
             socket = json.loads(cygrpc.channelz_get_socket(socket_id))["socket"]
             ends = ConnectionEnds(_endpoint(socket["local"]), _endpoint(socket["remote"]))
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             # The connection has ended since it was listed.
             return None
         try:
             return _CertifiedConnection(ends, _expiry_s(socket))
-        except (ValueError, KeyError, x509.InvalidVersion):
+        except ValueError, KeyError, x509.InvalidVersion:
             if not self._has_complained:
                 self._has_complained = True
                 logger.error(NO_CERTIFICATES)

@@ -27,7 +27,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from functools import cached_property
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -68,14 +68,12 @@ from distlog.state.commands import ProducerStamp
 
 NAMES = {code.value[0]: code.name for code in grpc.StatusCode}
 BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
-# The outcome of taking a request: a proposed write, or for ProduceBatch also an error to answer
-# with.
-Outcome = TypeVar("Outcome", bound=ProposedWrite | DistlogError)
+# The outcome of taking a request is a proposed write, or for ProduceBatch also an error.
 # A request's outcome with the time of its arrival, or a throttle note, which answers no request.
 # An error or None ends the stream.
-QueueItem = tuple[Outcome, float] | log_pb2.ProduceBatchResponse | Exception | None
+type QueueItem[Outcome] = tuple[Outcome, float] | log_pb2.ProduceBatchResponse | Exception | None
 # Waits for an outcome, and returns its response with the name of its status code.
-Responder = Callable[[Outcome], Awaitable[tuple[Any, str]]]
+type Responder[Outcome] = Callable[[Outcome], Awaitable[tuple[Any, str]]]
 
 
 class ProduceStreams:
@@ -108,7 +106,7 @@ class ProduceStreams:
         await ProduceBatchCall(self, access, context).run()
 
 
-class RequestStream(Generic[Outcome]):
+class RequestStream[Outcome: ProposedWrite | DistlogError]:
     """The two tasks of a stream: one reads and proposes, and one answers in the same order."""
 
     def __init__(

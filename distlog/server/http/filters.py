@@ -234,7 +234,7 @@ def _field_filter(
         data = (record.value or b"").removeprefix(codecs.BOM_UTF8)
         try:
             return _has_field(_decode(data), path, passes)
-        except (msgspec.DecodeError, ValueError, ArithmeticError, RecursionError):
+        except msgspec.DecodeError, ValueError, ArithmeticError, RecursionError:
             if OBJECT_START.match(data) and may_match(data):
                 report(UNREADABLE)
             return False
@@ -247,7 +247,7 @@ def _decode(data: bytes | msgspec.Raw) -> Any:
         return ONE_LEVEL.decode(data)
     try:
         return JSON.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         if not bytes(data).lstrip().startswith((b"{", b"[")):
             raise
         # Programs also write NaN, half of a surrogate pair, and Latin-1.

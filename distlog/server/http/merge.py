@@ -69,7 +69,7 @@ def parse_merge_cursor(text: str) -> MergeCursor:
     """Return the cursor that `MergeCursor.text` has encoded.  Raises InvalidRequest."""
     try:
         return msgspec.msgpack.decode(base64.urlsafe_b64decode(text + "=="), type=MergeCursor)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         raise InvalidRequest("cursor", "is not from a merged page") from None
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import ShardUnavailable, WrongShard
@@ -14,10 +13,8 @@ from distlog.server.common.deadlines import RETRY_DELAY_S
 CUTOVER_WAIT_S = 3.0
 PAUSE_S = 0.1
 
-Result = TypeVar("Result")
 
-
-async def following_moves(
+async def following_moves[Result](
     log: ReplicatedLog, topic: str, step: Callable[[], Awaitable[Result]]
 ) -> Result:
     """Return the result of `step`, which must look the owners up each time.

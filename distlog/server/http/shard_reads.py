@@ -12,7 +12,7 @@ import contextlib
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
@@ -46,8 +46,6 @@ HOLD_S = 5.0
 PIECE_SIZE = 2 << 20
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 
 
 class BatchesRequest(msgspec.Struct, array_like=True):
@@ -141,7 +139,7 @@ class ShardReads:
     def _refresh_own(self, name: TopicPartition) -> bool:
         try:
             self._extents[name] = self._log.reads.extent(name)
-        except (ShardUnavailable, WrongShard):
+        except ShardUnavailable, WrongShard:
             return False
         return True
 
@@ -237,7 +235,7 @@ class ShardReads:
         self._tasks.cancel()
         self._polls.clear()
 
-    async def _ask(
+    async def _ask[Request, Response](
         self, shard: int, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         """Call a shard.  The call only reads, so repeat it if its leader fails."""

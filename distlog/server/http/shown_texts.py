@@ -155,7 +155,7 @@ def _layout_tests(text: str, exact: bool, ignore_case: bool, tests_of: TestsOf) 
         try:
             # 0 is one line with blanks, and -1 is compact.  Both keep all digits and escapes.
             return any(in_layout(msgspec.json.format(data, indent=each)) for each in (0, -1))
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             return False
 
     return Tests(matches, may_match)
@@ -167,7 +167,7 @@ def _decoded_test(text: str, ignore_case: bool) -> Test:
     try:
         value = load_json(text)
         size = len(json_text(value).encode(errors="backslashreplace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None
         size = -1
 

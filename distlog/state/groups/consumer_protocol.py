@@ -65,7 +65,7 @@ def _split_subscription(data: bytes) -> tuple[tuple[str, ...], int]:
             topic, position = _read_text(data, position)
             topics.append(topic)
         return tuple(topics), position
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return (), len(data)
 
 
@@ -101,7 +101,7 @@ def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[TopicPartitio
                 numbers = struct.unpack_from(f">{count}i", data, position)
                 partitions += [TopicPartition(topic, number) for number in numbers]
                 position += count * INT32.size
-        except (struct.error, UnicodeDecodeError):
+        except struct.error, UnicodeDecodeError:
             return ()
         return tuple(partitions)
 

@@ -160,7 +160,7 @@ class StoredQueue:
         whole = self.dead_letters[partition_id]
         sent = sorted(self.sent_letters.get(partition_id, ()))
         starts = [whole.start, *(offset + 1 for offset in sent)]
-        return list(map(range, starts, [*sent, whole.stop]))
+        return list(map(range, starts, [*sent, whole.stop], strict=False))
 
     def add_letter_range(self, partition_id: int, part: range) -> None:
         """Restore the next part that `letter_ranges` has returned."""

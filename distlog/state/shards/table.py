@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Sequence
-from typing import TypeVar
 
 import google_crc32c
 import msgspec
@@ -43,8 +42,6 @@ SHARDS = "shards"
 IDENTITY = "lineage"
 NO_OPS = "no-op"
 MOVES = "moves"
-
-Row = TypeVar("Row")
 
 
 def topic_key(name: str) -> str:
@@ -301,7 +298,7 @@ def own_number(heads: Sequence[bytes]) -> int:
     return decode_stored(heads[0], _Head).number if heads else 0
 
 
-def encode_stored(value: Row, row_type: type[Row]) -> bytes:
+def encode_stored[Row](value: Row, row_type: type[Row]) -> bytes:
     """Encode the body of a command.  Raises InvalidRequest if no node could decode it."""
     try:
         data = msgspec.msgpack.encode(value)
@@ -312,7 +309,7 @@ def encode_stored(value: Row, row_type: type[Row]) -> bytes:
     return data
 
 
-def decode_stored(data: bytes, row_type: type[Row]) -> Row:
+def decode_stored[Row](data: bytes, row_type: type[Row]) -> Row:
     """Decode MessagePack from an entry or a checkpoint.  Raises ValueError."""
     try:
         return msgspec.msgpack.decode(data, type=row_type)

@@ -6,9 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-Element = TypeVar("Element")
 # A topic with many partitions, which the cluster has from the start.
 WIDE_TOPIC = "wide"
 # A group that has committed offsets for all partitions of WIDE_TOPIC from the start.
@@ -65,13 +64,15 @@ class Draw:
         self._prefix = f"new-{self.random.getrandbits(32):x}"
         self._size_left = LONG_TEXTS_SIZE_MAX
 
-    def each(self, make: Callable[[int], Element], count_max: int = 1 << 31) -> list[Element]:
+    def each[Element](
+        self, make: Callable[[int], Element], count_max: int = 1 << 31
+    ) -> list[Element]:
         """Return the main list of a request.  count_max: the limit of this list."""
         return [make(number) for number in range(min(self.count, count_max))]
 
     # --- Values ---
 
-    def choice(self, usual: Element, *others: Element) -> Element:
+    def choice[Element](self, usual: Element, *others: Element) -> Element:
         """Return `usual`; in an extreme request, sometimes one of the others."""
         is_unusual = self.is_extreme and self.random.random() < 0.3
         return self.random.choice(others) if is_unusual else usual

@@ -191,7 +191,7 @@ def frame_parsers() -> list[Parser[Any]]:
             column, _, _ = example.partition(b":")
             if data.startswith(column):
                 return at
-        return max(range(len(known)), key=lambda at: sum(map(eq, known[at], data)))
+        return max(range(len(known)), key=lambda at: sum(map(eq, known[at], data, strict=False)))
 
     def scan_value(value: bytes) -> None:
         scan_json(values[at := like(values, value)], types[at], value)

@@ -7,15 +7,14 @@ import string
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from tests.fuzz.mutations import mutated
 
-# A parser's input: bytes or text.
-Input = TypeVar("Input", bytes, str)
-Change = Callable[[Input, Random], Input]
+# Changes a parser's input, which is bytes or text.
+type Change[Input: (bytes, str)] = Callable[[Input, Random], Input]
 
 NUMBERS = (
     *(
@@ -102,7 +101,7 @@ DEPTH = 3000
 
 
 @dataclass(frozen=True)
-class Parser(Generic[Input]):
+class Parser[Input: (bytes, str)]:
     """One parser.  It must accept its input or raise one of `refusals`."""
 
     name: str
@@ -172,7 +171,7 @@ def msgpack_field(data: bytes, source: Random) -> bytes:
     while True:
         try:
             return msgspec.msgpack.encode(changed_tree(tree, source))
-        except (OverflowError, UnicodeEncodeError):
+        except OverflowError, UnicodeEncodeError:
             # msgpack cannot encode this number or string.
             continue
 

@@ -57,7 +57,7 @@ def encode(schema: Schema, line: bytes) -> None:
     """An accepted line comes back with its values, and what comes back gives the same bytes."""
     try:
         value = load_json(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     payload = schema.encode(value)
     try:

@@ -91,7 +91,9 @@ def test_each_run_is_sent_once(seed, route):
             for beat_id in "abc":
                 program = await stack.enter_async_context(Program(shards[0]))
                 connections[beat_id] = await start_beat(program, beat_id, settings)
-            await asyncio.gather(disturb(shards), *map(beat, connections.values(), connections))
+            await asyncio.gather(
+                disturb(shards), *map(beat, connections.values(), connections, strict=False)
+            )
             await asyncio.sleep(25)
             assert await tasks_of(program) == list(range(1, RUN_COUNT + 1))
             assert not await unsent_of(program)

@@ -27,7 +27,7 @@ async def fill_with_records(cluster: SimulatedCluster, left: int = 1 << 20) -> R
         try:
             await (await wait_for_leader(cluster)).writes.propose_append(LARGE, block(RECORD))
             refusal_count = 0
-        except (StorageFull, NotLeader, NoLeader):
+        except StorageFull, NotLeader, NoLeader:
             refusal_count += 1
             await asyncio.sleep(1)
     return await wait_for_leader(cluster)

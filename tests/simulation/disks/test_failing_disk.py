@@ -83,7 +83,7 @@ class Load:
         try:
             async with asyncio.timeout(2):
                 await log_of(leader).writes.propose_append(DEFAULT, block(record))
-        except (DistlogError, TimeoutError):
+        except DistlogError, TimeoutError:
             self._doubtful.append(record)
             await asyncio.sleep(0.05)
         else:

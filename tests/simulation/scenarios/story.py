@@ -167,7 +167,7 @@ class Story:
                     return int((await self._append(leader, record)).base_offset)
             except OutcomeUnknown:
                 raise
-            except (DistlogError, ConnectionError):
+            except DistlogError, ConnectionError:
                 # Nothing was written, so it may be sent again.
                 pass
             await self._cluster.loop.pass_time(0.02)

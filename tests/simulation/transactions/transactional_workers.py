@@ -172,7 +172,7 @@ class Link:
                     self._late.add(asyncio.ensure_future(self._deliver_later(late, data)))
                     return {}
                 frame = await self._connection.call(data)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             # Otherwise the next request would get the late response to this one.
             self.close()
             frame = b""

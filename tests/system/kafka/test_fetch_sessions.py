@@ -25,7 +25,7 @@ ROUNDS = (2000, 1, 5, 20, 1, 300)
 FETCH_SIZE = 4096
 # A partition and an offset.
 Position = tuple[int, int]
-Positions = Generator[Position, None, None]
+Positions = Generator[Position]
 
 
 def java(address: str) -> Positions:

@@ -86,7 +86,7 @@ def arguments_of(pid: int) -> str:
     """Return a process's command line with NUL separators; empty if it is gone."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_text("utf-8", "replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

@@ -57,7 +57,7 @@ async def problem_of_call(node, context, *messages):
             frames = [encode_frame(Channel.CALLS, 0, msgspec.msgpack.encode(m)) for m in messages]
             writer.write(b"".join(frames))
             messages = ()
-    except (asyncio.IncompleteReadError, OSError):
+    except asyncio.IncompleteReadError, OSError:
         return "closed"
     finally:
         writer.close()

@@ -207,7 +207,7 @@ def refused(payload: bytes) -> bool:
     """
     try:
         decode_entry(payload)
-    except (EntryCorrupt, EntryUnknown):
+    except EntryCorrupt, EntryUnknown:
         return True
     return False
 

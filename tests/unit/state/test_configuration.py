@@ -120,7 +120,7 @@ def test_configuration_bytes_match_docs() -> None:
 def refused(payload: bytes) -> bool:
     try:
         decode_configuration_entry(payload, 7)
-    except (EntryCorrupt, EntryUnknown):
+    except EntryCorrupt, EntryUnknown:
         return True
     return False
 

@@ -15,7 +15,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from distlog.base.addresses import address_text
 from distlog.base.runtime import Network
@@ -43,8 +43,6 @@ from distlog.cluster.discovery.serf.wire import (
     encode_request,
 )
 from distlog.errors import DistlogError, InvalidRequest, Overloaded
-
-Value = TypeVar("Value")
 
 VERSION = 1
 TIMEOUT_S = 5.0
@@ -240,7 +238,7 @@ class SerfClient(asyncio.Protocol):
         # The text may have several lines, but a log entry has only one line.
         return AgentRefused(str(self._address), command, " ".join(problem.split()))
 
-    def _read(self, read: Callable[[object], Value], body: object) -> Value:
+    def _read[Value](self, read: Callable[[object], Value], body: object) -> Value:
         try:
             return read(body)
         except MalformedResponse as error:

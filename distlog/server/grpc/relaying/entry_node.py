@@ -205,7 +205,7 @@ async def _pass_requests(pipe: Pipe, context: GrpcContext) -> None:
             del data
             await pipe.drain()
         pipe.send(Kind.END)
-    except (PipeBroken, grpc.aio.BaseError):
+    except PipeBroken, grpc.aio.BaseError:
         pipe.close()
 
 

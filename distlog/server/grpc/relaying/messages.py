@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import grpc
 import msgspec
@@ -51,14 +51,11 @@ class Ending(msgspec.Struct, array_like=True, frozen=True):
                 raise ValueError("gRPC cannot send this trailer")
 
 
-Decoded = TypeVar("Decoded", Opening, Ending)
-
-
-def decode(data: bytes, kind: type[Decoded]) -> Decoded:
+def decode[Decoded: (Opening, Ending)](data: bytes, kind: type[Decoded]) -> Decoded:
     """Parse a message of the other node.  Raises PipeBroken."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
-    except (msgspec.MsgspecError, RecursionError, ValueError):
+    except msgspec.MsgspecError, RecursionError, ValueError:
         raise PipeBroken("the other node has sent a malformed message") from None
 
 

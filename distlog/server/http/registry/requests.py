@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
@@ -113,9 +113,6 @@ class ModeBody(Struct):
     mode: str
 
 
-Body = TypeVar("Body", SchemaBody, ConfigBody, ModeBody)
-
-
 def _refuse_rules(rule_set: Raw) -> None:
     if FILLED_LIST.search(memoryview(rule_set)):
         problem = (
@@ -192,7 +189,9 @@ def parse_target(method: str, raw_path: bytes, raw_query: bytes) -> Target:
     raise HttpRefusal(404, "path", "the schema registry has no such operation")
 
 
-def parse_body(content_type: str, data: bytes, kind: type[Body]) -> Body:
+def parse_body[Body: (SchemaBody, ConfigBody, ModeBody)](
+    content_type: str, data: bytes, kind: type[Body]
+) -> Body:
     """Decode a body as `kind`.  Raises HttpRefusal and SchemaChangeRefused."""
     if content_type.partition(";")[0].strip().lower() not in MEDIA_TYPES:
         problem = f"must be {MEDIA_TYPE} or application/json: with curl, use --json"

@@ -67,7 +67,7 @@ def parse_cursor(text: str) -> SearchCursor:
     """Return the cursor that `SearchCursor.text` has encoded.  Raises InvalidRequest."""
     try:
         return msgspec.msgpack.decode(base64.urlsafe_b64decode(text + "=="), type=SearchCursor)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         raise InvalidRequest("cursor", "is not from a response of this search") from None
 
 
@@ -155,7 +155,11 @@ class ReadRoutes:
             max(start, min(offset, stop))
             for start, offset, stop in zip(starts, offsets, stops, strict=True)
         ]
-        ranges = map(range, starts, origin) if is_backward else map(range, origin, stops)
+        ranges = (
+            map(range, starts, origin, strict=False)
+            if is_backward
+            else map(range, origin, stops, strict=False)
+        )
         merge = Merge(
             scanner,
             dict(zip(readable, ranges, strict=True)),

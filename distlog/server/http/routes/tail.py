@@ -11,7 +11,6 @@ import contextlib
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from msgspec import UNSET
 
@@ -50,7 +49,6 @@ ALLOWANCE_S_MAX = 2
 # At the same interval, the tail finds new partitions.
 IDLE_S = 10.0
 
-Key = TypeVar("Key")
 # Records with their partitions.
 Found = list[tuple[int, KafkaRecord]]
 
@@ -260,7 +258,7 @@ class TailRoutes:
             await write(b":\n\n")
 
 
-def fair_shares(wanted: dict[Key, int], total: int) -> dict[Key, int]:
+def fair_shares[Key](wanted: dict[Key, int], total: int) -> dict[Key, int]:
     """Divide `total` evenly among the keys.  A key that wants less leaves the rest to the others.
 
     Each key gets at least 1.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.errors import DistlogError, GroupNotFound, ShuttingDown
 from distlog.security.operations import Operation
@@ -44,7 +44,6 @@ from distlog.state.groups.classic import (
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.stored import NAME_SIZE_MAX, check_group_name
 
-Result = TypeVar("Result")
 RETRY_DELAY_S = 1.0
 
 
@@ -167,7 +166,7 @@ async def _until_empty(context: KafkaContext, group: str, left: Sequence[tuple[s
                     await groups.until_left(group, member_id)
 
 
-async def _wait(
+async def _wait[Result](
     context: KafkaContext, access: Access | None, waiting: Coroutine[Any, Any, Result]
 ) -> Result:
     """Wait for other members, as long as the permission holds.

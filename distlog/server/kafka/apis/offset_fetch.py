@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.errors import DistlogError
 from distlog.records.kafka.header import leader_epoch
@@ -42,7 +42,6 @@ from distlog.state.groups.stored import CommittedOffset
 from distlog.state.queues.copies import QUEUE_PREFIX
 from distlog.state.tables import is_of_earlier_history
 
-Topic = TypeVar("Topic")
 # None: all topics for which the group has committed offsets.
 RequestedTopics = Sequence[OffsetFetchRequestTopic | OffsetFetchRequestTopics] | None
 NO_OFFSET = CommittedOffset(0, 0, -1)
@@ -183,7 +182,7 @@ def _key(topic: OffsetFetchRequestTopic | OffsetFetchRequestTopics, by_id: bool)
     return topic.topic_id if by_id and isinstance(topic, OffsetFetchRequestTopics) else topic.name
 
 
-def _topics(
+def _topics[Topic](
     request: Request,
     group: GroupOffsets,
     topic_type: Callable[..., Topic],

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.queues.queue_admin import PartitionView
@@ -32,7 +32,6 @@ from distlog.server.kafka.wire.error_codes import Code, code_of
 from distlog.server.kafka.wire.schema import ZERO_UUID
 from distlog.state.groups.stored import check_group_name
 
-Result = TypeVar("Result")
 Topics = Sequence[describing.DescribeShareGroupOffsetsRequestTopic]
 NO_OFFSETS = "the share group has no offsets in this topic"
 
@@ -222,7 +221,7 @@ async def _topics_of_empty(context: KafkaContext, name: str) -> set[str]:
     return set(context.log.queue_admin.topics(name))
 
 
-async def _change(
+async def _change[Result](
     context: KafkaContext,
     request: Request,
     name: str,

@@ -185,7 +185,7 @@ class FetchSession:
         # The stable sort is linear for such an order.
         positions = named["partition"].argsort(kind="stable")
         before = topic.rows
-        rows = named.take(positions)
+        rows: np.ndarray = named.take(positions)
         if rows["partition"].tobytes() == before["partition"].tobytes():
             topic.data = data
             topic.rows = rows

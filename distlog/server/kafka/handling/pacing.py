@@ -11,11 +11,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
-Element = TypeVar("Element")
-Key = TypeVar("Key")
-Result = TypeVar("Result")
 ELEMENTS_PER_STEP = 100
 # Larger requests without records are decoded in `Turns`.
 # An element can be a single byte, and takes a microsecond or two.
@@ -29,7 +26,7 @@ class Turns:
         # At most one request of each connection waits for the lock.
         self._lock = asyncio.Lock()
 
-    async def run(self, function: Callable[[], Result]) -> Result:
+    async def run[Result](self, function: Callable[[], Result]) -> Result:
         """Wait for a turn, and return the result of `function`."""
         await self._lock.acquire()
         loop = asyncio.get_running_loop()
@@ -40,7 +37,7 @@ class Turns:
             loop.call_later(loop.time() - began_at_s, self._lock.release)
 
 
-async def paced(elements: Iterable[Element]) -> AsyncIterator[Element]:
+async def paced[Element](elements: Iterable[Element]) -> AsyncIterator[Element]:
     """Yield the elements, and let other tasks run after every `ELEMENTS_PER_STEP` of them."""
     for count, element in enumerate(elements, 1):
         yield element
@@ -48,7 +45,7 @@ async def paced(elements: Iterable[Element]) -> AsyncIterator[Element]:
             await asyncio.sleep(0)
 
 
-async def together(
+async def together[Element, Result](
     act: Callable[[Element], Coroutine[Any, Any, Result]], elements: Sequence[Element]
 ) -> list[Result]:
     """Call `act` for every element concurrently, and return the results in order.
@@ -65,7 +62,7 @@ async def together(
     return results
 
 
-def merged(
+def merged[Key, Element](
     pairs: Iterable[tuple[Key, Iterable[Element] | None]],
 ) -> dict[Key, list[Element] | None]:
     """Join the lists of equal keys.  None stands for all elements, so it replaces any list."""

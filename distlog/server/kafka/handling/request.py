@@ -6,7 +6,7 @@ import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Generic
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from distlog.server.kafka.wire.codec import (
     skip_tagged_fields,
     structure_arrays,
 )
-from distlog.server.kafka.wire.schema import Message, RequestBody, ResponseBody, Schema
+from distlog.server.kafka.wire.schema import Message, Schema
 
 # The header of a request: API key, version, correlation id, size of the client id.
 HEADER = struct.Struct(">hhih")
@@ -43,7 +43,7 @@ Rest = Coroutine[Any, Any, None] | None
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Api(Generic[RequestBody, ResponseBody]):
+class Api[RequestBody: Message, ResponseBody: Message]:
     """A type of request that the node serves, in versions `first` to `last`."""
 
     schema: Schema[RequestBody, ResponseBody]

@@ -15,7 +15,6 @@ import asyncio
 from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from hashlib import sha256
-from typing import TypeVar
 
 from distlog.cluster.reads.read_replicas import ReadOffer
 from distlog.errors import DistlogError
@@ -39,8 +38,6 @@ RETURN_WINDOW_S = 120.0
 STAY_S = 10.0
 # How many offsets a connection remembers.  A single offset is enough to notice a problem.
 REMEMBERED_COUNT_MAX = 64
-
-Key = TypeVar("Key")
 
 
 # --- The leader ---
@@ -161,7 +158,7 @@ def _is_out_of_range(context: KafkaContext, request: Request) -> bool:
     return False
 
 
-def _remember(times: dict[Key, float], key: Key, now_s: float) -> None:
+def _remember[Key](times: dict[Key, float], key: Key, now_s: float) -> None:
     times[key] = now_s
     if len(times) > REMEMBERED_COUNT_MAX:
         del times[next(iter(times))]

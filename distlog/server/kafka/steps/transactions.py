@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.transaction_coordinator import ConnectionOutdated
@@ -24,7 +23,6 @@ from distlog.server.kafka.handling.request import Request
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
 from distlog.server.kafka.wire.schema import NEVER
 
-Outcome = TypeVar("Outcome")
 # The first version of each API that knows PRODUCER_FENCED.
 # Earlier versions, and all other APIs, get INVALID_PRODUCER_EPOCH.
 FENCED_FROM = {"InitProducerId": 4, "AddPartitionsToTxn": 2, "AddOffsetsToTxn": 2, "EndTxn": 2}
@@ -74,7 +72,7 @@ def permission_code(
     return Code.NONE
 
 
-async def coordinated(
+async def coordinated[Outcome](
     context: KafkaContext, request: Request, call: Awaitable[Outcome]
 ) -> tuple[int, Outcome | None]:
     """Run a call of the transaction coordinator.

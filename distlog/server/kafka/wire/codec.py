@@ -18,11 +18,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from itertools import groupby
 from operator import attrgetter, itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from distlog.server.kafka.wire.schema import Encoded, Field, Message
 
-Body = TypeVar("Body", bound=Message)
 # The formats of types with a fixed size.
 FORMATS = {
     "bool": "?",
@@ -74,7 +73,7 @@ ReadStep = Callable[[bytes, int, list[Any], list[int]], int]
 ReadSize = Callable[[bytes | memoryview, int], tuple[int, int]]
 
 
-def decode(
+def decode[Body: Message](
     kind: type[Body], version: int, is_flexible: bool, data: bytes, element_count_max: int
 ) -> Body:
     """Return the request body in `data`.

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
+from typing import Any, ClassVar
 
 from msgspec import Struct
 
@@ -41,22 +41,17 @@ class Message(Struct, frozen=True, gc=False):
     FIELDS: ClassVar[tuple[Field, ...]] = ()
 
 
-Element = TypeVar("Element", covariant=True)
-RequestBody = TypeVar("RequestBody", bound=Message)
-ResponseBody = TypeVar("ResponseBody", bound=Message)
-
-
-class Encoded(Struct, Generic[Element], frozen=True):
+class Encoded[Element](Struct, frozen=True):
     """An array that `codec.encode_array` has encoded already, for one version."""
 
     data: bytes
 
 
 # An array in a response.
-Array: TypeAlias = Sequence[Element] | Encoded[Element]
+type Array[Element] = Sequence[Element] | Encoded[Element]
 
 
-class Schema(Struct, Generic[RequestBody, ResponseBody], frozen=True):
+class Schema[RequestBody: Message, ResponseBody: Message](Struct, frozen=True):
     """The messages of one API, from version 0 to `last`."""
 
     key: int

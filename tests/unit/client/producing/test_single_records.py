@@ -129,7 +129,9 @@ async def test_callers_in_one_block_keep_own_timeouts() -> None:
 
         # Their block is written but not acknowledged.
         times_s = LONG_TIMEOUT_S, 0.3, LONG_TIMEOUT_S / 2, LONG_TIMEOUT_S
-        outcomes = await asyncio.gather(*map(call, numbered(4), times_s), return_exceptions=True)
+        outcomes = await asyncio.gather(
+            *map(call, numbered(4), times_s, strict=False), return_exceptions=True
+        )
         assert isinstance(outcomes.pop(1), OutcomeUnknown | Unreachable)
         assert [cluster.log[offset] for offset in outcomes] == [b"0", b"2", b"3"]
         assert len(set(cluster.log)) == len(cluster.log)

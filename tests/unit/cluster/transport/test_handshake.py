@@ -153,7 +153,7 @@ def test_invalid_message_is_refused(payload: bytes) -> None:
 def test_random_bytes_parse_or_are_refused(payload: bytes) -> None:
     try:
         decode_message(payload)
-    except (MalformedMessage, UnsupportedVersion):
+    except MalformedMessage, UnsupportedVersion:
         return
 
 

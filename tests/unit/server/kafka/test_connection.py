@@ -288,7 +288,7 @@ def test_tiny_memory_budget_starves_no_request(seed: int) -> None:
 
     async def body(server: Serving) -> None:
         clients = [await server.connect() for _ in sizes]
-        await asyncio.gather(*map(write, clients, sizes))
+        await asyncio.gather(*map(write, clients, sizes, strict=False))
         assert server.listener.budget.size == 0
 
     serve(body, budget=WriteBudget(100_000, 300_000))
