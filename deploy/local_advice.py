@@ -3,8 +3,6 @@
 The facts come from the page /status of each node, so this file needs only the standard library.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import shutil

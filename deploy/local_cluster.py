@@ -19,8 +19,6 @@ Linux's /proc, and also finds a node whose data/ was deleted.  After `kill -9` o
 process, its workers and their nodes live on until `down`.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -10,8 +10,6 @@ The wheel is installed into an empty environment, and runs the README's first co
 Everything comes from the last commit, so uncommitted changes stay out.  Run it with `make release`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -15,8 +15,6 @@ The code is what grpcio-tools writes, with three changes:
   Nothing uses them, and they are more than half of the services' code.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import re

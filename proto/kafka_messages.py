@@ -8,8 +8,6 @@ only the names, types, defaults and versions of the fields.  It declares the API
 server imports: write the import in a new handler, then run this script.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import re
@@ -244,7 +242,7 @@ def module(key: int) -> str:
     names = ", ".join([each.rstrip("[") for each in used] + ["Field", "Message", "Schema"])
     imports = "from collections.abc import Sequence\n\n" if "Sequence[" in body else ""
     imports += f"from distlog.server.kafka.wire.schema import {names}"
-    head = f'{MARK}"""The messages of {name}."""\n\nfrom __future__ import annotations'
+    head = f'{MARK}"""The messages of {name}."""'
     return f"{head}\n\n{imports}\n\n\n{body}\n"
 
 

@@ -3,8 +3,6 @@
 python -m benchmarks.client.channels [--quick | --full]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

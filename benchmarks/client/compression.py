@@ -1,7 +1,5 @@
 """The bytes that each codec saves of JSON events, and its cost in the client."""
 
-from __future__ import annotations
-
 import json
 import time
 from random import Random

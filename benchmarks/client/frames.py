@@ -11,8 +11,6 @@ export: the greatest memory of `distlog export`, for a million records and for t
 A whole run takes about two minutes, and 5 GiB of disk.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -12,8 +12,6 @@ Each number of producers gets a new cluster.
 Memory is the resident set of the largest node, including mapped files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ distant: the streams of a generated client through a follower and at the leader.
 round trip of at least 2 ms between them.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Callable, Sequence

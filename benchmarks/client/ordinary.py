@@ -10,8 +10,6 @@ transform  Loops that read in a group, and write a result for each record.
 rates      Records per second on three nodes.  The other sections measure CPU time on one node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import uuid

@@ -5,8 +5,6 @@ All classes have the same methods, as far as their client allows.  A method runs
 Kafka's consumers join no group, which spares them the wait for a rebalance.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

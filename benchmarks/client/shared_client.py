@@ -5,8 +5,6 @@ each kind, apart for the calls that met a failover, and the memory at the start 
 It fails if a call fails, or if the topic does not hold each record exactly once.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import itertools

@@ -7,8 +7,6 @@ cluster, when the last cluster's files are freed.  Three systems take about 4 mi
 left out if it is not installed.  `benchmarks.usual` compares distlog with Kafka.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import tempfile

@@ -4,8 +4,6 @@ direct: the clients reach all nodes.
 relayed: the clients reach one node, which relays their streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -15,8 +15,6 @@ The faults:
 Exits with 1 if a pause is longer than the target, which does not include the outage.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

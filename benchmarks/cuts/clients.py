@@ -11,8 +11,6 @@ TOPIC-transactions, and aborts after an error.
 A client that cannot go on prints `ROLE INSTANCE ended TEXT`, and a new client replaces it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

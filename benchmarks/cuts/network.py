@@ -4,8 +4,6 @@ The drill's own namespace has a bridge, and the clients.  Each node has a namesp
 that bridge.  A cut drops packets without a word, as a broken switch or a firewall does.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

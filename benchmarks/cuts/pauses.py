@@ -1,7 +1,5 @@
 """Runs the clients, and times the pauses in their progress."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of real processes on loopback, and the loads of `distlog bench` on it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

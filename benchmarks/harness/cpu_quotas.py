@@ -1,7 +1,5 @@
 """Gives each of some processes the same small share of a core, in cgroups of its own."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

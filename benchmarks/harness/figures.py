@@ -1,7 +1,5 @@
 """Measured figures, their targets, and Markdown tables of them."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Write measured tables and a plot into the manual, and the headline figures into the README."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping, Sequence
 from pathlib import Path

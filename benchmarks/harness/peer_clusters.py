@@ -1,7 +1,5 @@
 """Three nodes of etcd or of Kafka on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

@@ -3,8 +3,6 @@
 A client object names a topic.  It holds no connection, so another process can use it too.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import threading

@@ -1,7 +1,5 @@
 """The command line and the scratch directory that the benchmarks share."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """TCP relays on loopback, which can delay bytes, and break the connections of chosen processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

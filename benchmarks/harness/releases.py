@@ -1,7 +1,5 @@
 """Clusters of this tree or of an earlier commit, for comparisons in turns."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator, Sequence

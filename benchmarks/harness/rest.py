@@ -4,8 +4,6 @@ A deleted file keeps its blocks while a process has it open or mapped.
 After that, the disk may need seconds to discard the blocks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -10,8 +10,6 @@ The default is three runs, but 2 GiB are copied only once without --full.
 The program needs Java and `make kafka-broker`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -9,8 +9,6 @@ A partition is paused from the callback that revokes it to the callback that ass
 One thread polls all members.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -10,8 +10,6 @@ loopback   the floods of `benchmarks.usual`, without proxies and on this machine
 Needs Linux, root, FUSE, loop devices, etcd and up to 12 GiB of memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -6,8 +6,6 @@ Like a cloud volume, a disk runs writes in parallel, and a flush costs nothing. 
 dm-delay, which would do the same.  The messages are those of Linux's include/uapi/linux/fuse.h.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import multiprocessing

@@ -4,8 +4,6 @@ Its arguments are `distlog` or `etcd`, and the addresses.  Each line of its inpu
 load and its seconds, and gets the result as a line of output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

@@ -4,8 +4,6 @@ They use threads and select(2), because event loops round their timers to whole 
 TCP's own handshake and congestion window see no delay.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Clusters of distlog and etcd behind slow links, which share three slow disks."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

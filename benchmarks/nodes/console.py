@@ -4,8 +4,6 @@ merged  Ten million records in 256 partitions.
 large   Records of nearly 1 MiB.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -11,8 +11,6 @@ copy      From the start of a node that is far behind until it has caught up, le
 history   CPU time of an idle node; memory and the time to restart with much data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -4,8 +4,6 @@ Each load runs for 2 s.  The first run of a load is not counted: a load is slowe
 Ratios of single runs vary by 10 % and more, so use more --runs for a small effect.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -15,8 +15,6 @@ backup      `distlog backup` copies a large topic to a directory.
 snapshot    A fourth node starts, copies a large topic, and becomes a voter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -8,8 +8,6 @@ time    the leader's CPU time under a quota of 10 % of it, and what the node has
 Each load runs once, whatever --runs says.  A whole run takes less than two minutes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -4,8 +4,6 @@ This measures the time to look up an id, and the cost for writes: every checkpoi
 schemas.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

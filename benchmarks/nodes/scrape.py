@@ -4,8 +4,6 @@ One node without a network has more and more topics, each with one record.
 The figures are CPU time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -8,8 +8,6 @@ called     OUTPUT has every call and return of a function after the signal SIGUS
 Both profilers slow the program down, so use them for shares and order, not for absolute times.
 """
 
-from __future__ import annotations
-
 import atexit
 import dis
 import json

@@ -20,8 +20,6 @@ this total among the files; calls into libraries belong to the file that makes t
 loop, gRPC's threads and the kernel take the remainder.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -13,8 +13,6 @@ A small quadratic term shows only near the limit of 10,000 partitions: use `--co
 `--only` for that.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

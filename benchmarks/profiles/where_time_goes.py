@@ -7,8 +7,6 @@ the innermost package of distlog, or for pysyncobj.  The time of other threads, 
 counts for whatever the main thread does meanwhile: mostly the event loop.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

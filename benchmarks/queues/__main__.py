@@ -14,8 +14,6 @@ delays: a queue with 100,000 delayed jobs in mixed order, and one with a million
 A whole run takes about seven minutes.  Without the peers, `--write` updates only the second table.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import time

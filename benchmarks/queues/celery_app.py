@@ -1,7 +1,5 @@
 """The Celery app of the benchmarks.  As a program, it is a worker: URL NOTES [early]."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

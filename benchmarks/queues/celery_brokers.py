@@ -6,8 +6,6 @@ prefetch.  The task does nothing, and has no result.  distlog and RabbitMQ have 
 The peers need the Debian packages redis-server and rabbitmq-server, and `pip install redis`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

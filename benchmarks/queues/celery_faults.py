@@ -5,8 +5,6 @@ hits in the middle of its 4,000 tasks.  distlog has three nodes.  Redis has one,
 write.  Redis needs the Debian package redis-server, and `pip install redis`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -13,8 +13,6 @@ list: a page of the jobs of a queue with a million delayed jobs, and the longest
 A whole run takes about five minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable

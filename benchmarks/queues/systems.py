@@ -7,8 +7,6 @@ takes the next jobs.
 Only the worker of distlog's own client fetches the next jobs meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -8,8 +8,6 @@ distlog has three nodes, and Redis has one.
 The peer needs the Debian package redis-server, and `pip install redis`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

@@ -3,8 +3,6 @@
 It has its own module, because a spawned process does not import a package's `__main__`.
 """
 
-from __future__ import annotations
-
 import time
 from multiprocessing.connection import Connection
 

@@ -10,8 +10,6 @@ delayed: a queue moves back and forth with almost as many delayed jobs as it may
     travels during the seal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

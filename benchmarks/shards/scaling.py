@@ -14,8 +14,6 @@ unlimited: the gain in writes when all nodes share this machine's cores.
 A whole run takes about six minutes.
 """
 
-from __future__ import annotations
-
 import operator
 import os
 import signal

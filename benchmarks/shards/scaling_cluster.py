@@ -1,7 +1,5 @@
 """A cluster of several shards for `benchmarks.shards.scaling`, and one measurement on it."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence

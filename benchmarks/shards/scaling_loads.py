@@ -4,8 +4,6 @@ A real client would need more CPU time than all nodes together, so these loads s
 requests.  A *load* is a generator for one connection.  It yields the work of each checked response.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

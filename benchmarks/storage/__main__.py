@@ -9,8 +9,6 @@ Speeds are computed from CPU time, so other load on the machine matters little.
 Opening is elapsed time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from benchmarks.harness.figures import Figure, with_range

@@ -3,8 +3,6 @@
 It needs the servers of `make test-stores`, and runs in a network namespace of its own.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -8,8 +8,6 @@ local    The same on the node's disk.
 small    64 MiB in segments of 1 MiB, on the node's disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -7,8 +7,6 @@ speed   Records a second of a pass, against the producer that has just written t
 memory  The most memory that the cleaner's process takes for five million keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

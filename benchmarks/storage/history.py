@@ -17,8 +17,6 @@ either:
         opens the log, measures, appends TAIL more, and is killed
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

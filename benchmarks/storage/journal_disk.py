@@ -6,8 +6,6 @@ Each disk is a loop device in memory, and a cgroup limits the rate at which the 
 Needs Linux, root and 6 GiB of memory.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

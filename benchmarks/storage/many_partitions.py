@@ -7,8 +7,6 @@ join  From the start of a second node until it votes.
 The signal comes at the worst moment: each partition has a record that no checkpoint has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -3,8 +3,6 @@
 Each segment has one small record with an old time, as after an import from Kafka.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

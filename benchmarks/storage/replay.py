@@ -10,8 +10,6 @@ All records have one key, so an ordered queue runs one job of a partition at a t
 A reader that has downloaded ten times the topic is stopped, and its time is `inf`.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ While DIRECTORY/slow exists, each sync takes SYNC_S, and otherwise no time.  No 
 disk, so the machine's own disk does not count.  While DIRECTORY/held exists, no checkpoint is due.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

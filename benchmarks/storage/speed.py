@@ -3,8 +3,6 @@
 The baselines are copies and checksums of the same bytes.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import shutil

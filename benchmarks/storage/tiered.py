@@ -8,8 +8,6 @@ backup   The bytes that a second backup uploads.
 BENCH_OBJECT_STORE=s3://... names another store.  The objects of the run stay there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -6,8 +6,6 @@ own, because it lowers the limit of open files:
     python -m benchmarks.storage.topics PATH TOPICS FILES
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

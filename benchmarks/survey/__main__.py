@@ -8,8 +8,6 @@ Loads are left out if their peer is missing: kcat, or redis-server and `pip inst
 With --release, a whole run takes about six minutes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

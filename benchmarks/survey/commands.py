@@ -1,7 +1,5 @@
 """Loads of the command line, of administration and of backups.  Commands pay for their start."""
 
-from __future__ import annotations
-
 import csv
 import shutil
 import sys

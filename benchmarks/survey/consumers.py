@@ -1,7 +1,5 @@
 """Loads of groups, transactions, tables and jobs."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Loads of schemas and data frames."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """Loads that write, read and search records, also in an embedded log."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The clients, inputs and clocks that the loads of the survey share."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -4,8 +4,6 @@ Its argument is the JSON of a `Workbench`'s arguments.  Each line of its input n
 and a count.  It answers with the CPU time of the client and of the servers, and the elapsed time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

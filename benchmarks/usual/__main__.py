@@ -23,8 +23,6 @@ Each result goes to stderr at once.
 A failed load does not end the run, and Ctrl-C prints the results so far.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

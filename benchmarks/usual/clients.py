@@ -7,8 +7,6 @@ step is measured.  A client that is not done DRAIN_S after the end of its load r
 got, and that the system fell behind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

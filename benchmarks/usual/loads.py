@@ -1,7 +1,5 @@
 """The loads of `python -m benchmarks.usual`: their clients, checks and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """The rows of `python -m benchmarks.usual`, their targets, and its tables."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

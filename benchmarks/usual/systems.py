@@ -1,7 +1,5 @@
 """The clusters of `python -m benchmarks.usual`, and how each deletes the records of a load."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

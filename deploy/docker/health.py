@@ -7,8 +7,6 @@ The check neither sends nor verifies a certificate, because only the container's
 at this address.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import ssl

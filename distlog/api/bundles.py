@@ -4,8 +4,6 @@ A gRPC message costs more than a small block.  A bundle only saves messages: eac
 checks and its own response (docs/decisions/speed.md).
 """
 
-from __future__ import annotations
-
 import math
 
 BUNDLE_COUNT_MAX = 256

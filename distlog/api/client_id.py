@@ -3,8 +3,6 @@
 Quotas can name this id, like Kafka's `client.id`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 CLIENT_ID = "client-id"

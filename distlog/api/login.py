@@ -4,8 +4,6 @@ As in HTTP, it is a user and a password (Basic, RFC 7617), or a token (Bearer, R
 The login contains the secret, so send it only over encrypted connections.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterable

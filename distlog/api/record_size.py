@@ -3,8 +3,6 @@
 With it, the node can reserve memory before it receives the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 NAME = "distlog-record-size"

@@ -1,7 +1,5 @@
 """The header with which a client asks the node that it reaches to relay a call to another one."""
 
-from __future__ import annotations
-
 # In the metadata of a call.  Its value is `leader`, `leader/SHARD`, or a `member_route`.
 ROUTE = "distlog-route"
 LEADER = "leader"

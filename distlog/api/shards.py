@@ -1,7 +1,5 @@
 """How a client says that it knows shards."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 # In the metadata of a call: the client sends each request to the shard of its partition.

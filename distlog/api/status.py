@@ -10,8 +10,6 @@ The code tells the caller what to do.  A status without an ErrorInfo of this dom
 transport: after that, the outcome of a write is unknown.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass

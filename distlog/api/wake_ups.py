@@ -8,8 +8,6 @@ after some hundred events.  The thread then waits until the loop has read most o
 call makes progress for two hundred turns, which can take seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

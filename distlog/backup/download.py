@@ -1,7 +1,5 @@
 """Copies a backup's segments to a new cluster's disk and object store, and checks every byte."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 

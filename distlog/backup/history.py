@@ -4,8 +4,6 @@ An object's name fixes its bytes.  So a backup of any cluster will do, such as t
 this cluster was restored.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ A metadata record that was pending may name an old node, too.  So a data shard f
 metadata records here, from shard 0's checkpoint.  It acknowledges them when it first calls shard 0.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import msgspec

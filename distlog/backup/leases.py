@@ -7,8 +7,6 @@ Backups may run beside each other.  The lease of a killed command expires.
 A restore writes a backup's lease, and never gives way.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

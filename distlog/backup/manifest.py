@@ -1,7 +1,5 @@
 """The manifest of a backup, and the keys of all its objects."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import struct

@@ -1,7 +1,5 @@
 """Chooses the node of a shard from which the next attempt of a backup reads."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

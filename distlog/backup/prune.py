@@ -11,8 +11,6 @@ Only complete backups count towards the number to keep.  In addition, an incompl
 while it is among the `keep` newest of all backups, or has the last copy of a shard that is absent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterable

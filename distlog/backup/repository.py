@@ -3,8 +3,6 @@
 All calls block.
 """
 
-from __future__ import annotations
-
 import struct
 import threading
 import time

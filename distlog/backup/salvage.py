@@ -8,8 +8,6 @@ A lost batch may have been a *spill*: the only record of which earlier transacti
 the spill described.
 """
 
-from __future__ import annotations
-
 import contextlib
 import zlib
 from bisect import bisect_right

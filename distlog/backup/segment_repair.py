@@ -13,8 +13,6 @@ Such a copy counts only if its batch table has the right checksum, because after
 records reuse the offsets of lost records.
 """
 
-from __future__ import annotations
-
 import contextlib
 import zlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Changes a backup's contents for a restore: drops some topics' records, or replaces segments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 

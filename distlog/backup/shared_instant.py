@@ -12,8 +12,6 @@ are equal, the state is exactly the state of that moment.  So the result depends
 pause expires or a leader changes, the indexes differ, and the backup tries again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -6,8 +6,6 @@
 So a command that fails or is interrupted leaves whole objects or none, as if it had run in series.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

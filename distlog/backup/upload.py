@@ -10,8 +10,6 @@ When no node is left, it returns to a node with damage, and repairs the segments
 missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -3,8 +3,6 @@
 Also the variables that tell clients where to connect.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Pauses that double after each attempt.  A caller that needs jitter multiplies them itself."""
 
-from __future__ import annotations
-
 # More doublings change no pause, and a much larger power would overflow.
 DOUBLING_COUNT_MAX = 60
 

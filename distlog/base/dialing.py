@@ -4,8 +4,6 @@ asyncio can do that too, but uvloop cannot.  Both resolve names in a pool of thr
 work while Python exits, and a client may have to connect then for its last records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -10,8 +10,6 @@ the operating system.  A failed `sync` raises DiskFailed and must stop the proce
 page cache no longer says what the disk holds.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

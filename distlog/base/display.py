@@ -1,7 +1,5 @@
 """Formats sizes, times, counts and foreign text for people."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 

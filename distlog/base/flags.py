@@ -1,7 +1,5 @@
 """Compares the flags that two nodes report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 

@@ -1,7 +1,5 @@
 """Ends TCP connections that a library of this process owns and cannot close, such as gRPC's."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

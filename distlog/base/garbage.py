@@ -1,7 +1,5 @@
 """Tells whether the garbage collector runs."""
 
-from __future__ import annotations
-
 import gc
 from collections import OrderedDict
 from typing import Any

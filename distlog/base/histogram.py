@@ -1,7 +1,5 @@
 """Histograms of measured values."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

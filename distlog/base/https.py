@@ -1,7 +1,5 @@
 """Verifies the certificates of HTTPS servers as a node's own ports do."""
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -13,8 +13,6 @@ or `begin` returns None, and the caller syncs in a thread.
 The module calls the C library's `syscall`, since Python has no function for it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

@@ -12,8 +12,6 @@ On overlayfs, the proof misses a map whose descriptor is closed.
 A node's own maps keep a descriptor, and must go on doing so.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

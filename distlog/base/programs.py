@@ -4,8 +4,6 @@ A node starts no other process, except its cleaner (node/cleaner_process.py).
 `SystemPrograms` starts real ones; tests use a substitute that starts none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """The setting that pauses a queue.  Nodes, the client and the commands all know it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 PAUSED = "distlog.pause.enable"

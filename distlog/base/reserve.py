@@ -21,8 +21,6 @@ There the reserve stands for free space, for which other programs compete.
 No file can hold inodes back, so the last free inodes of the file system count as a reserve too.
 """
 
-from __future__ import annotations
-
 # Not from `queue`, where gevent puts a class that real threads cannot share.
 from _queue import SimpleQueue
 from collections.abc import Callable, Iterator, Sequence

@@ -8,8 +8,6 @@ Other code does read the machine's clock or start threads, such as the commands,
 client, and the start of a real process.  pyproject.toml exempts these files from the banned APIs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -3,8 +3,6 @@
 The process could hear no client meanwhile, so that time must not count against clients' timeouts.
 """
 
-from __future__ import annotations
-
 # A gap of at least STALL_S and at least STALL_TICK_COUNT tick intervals is a stall.
 STALL_S = 0.5
 STALL_TICK_COUNT = 3

@@ -14,8 +14,6 @@ error has one of these fates:
     serves a request             any                            is answered by `incident`
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

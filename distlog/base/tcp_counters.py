@@ -7,8 +7,6 @@ milliseconds, its *mark*, and this module looks for the descriptor with that val
 This works only on Linux.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import itertools

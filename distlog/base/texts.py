@@ -3,8 +3,6 @@
 Windows and PowerShell write UTF-16.
 """
 
-from __future__ import annotations
-
 import webencodings
 
 # An encoding that maps each byte to a character, and back.  No byte-order mark selects it.

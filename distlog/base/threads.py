@@ -1,7 +1,5 @@
 """Runs blocking actions in several threads, so that they wait for the disk at the same time."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Limits how often a warning is logged."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 

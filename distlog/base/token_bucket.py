@@ -1,7 +1,5 @@
 """Limits a rate on average, and allows a burst after a quiet time."""
 
-from __future__ import annotations
-
 
 class TokenBucket:
     """Earns `rate` tokens in a second, and saves them up for `burst_s`.  It begins full."""

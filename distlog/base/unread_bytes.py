@@ -1,7 +1,5 @@
 """Asks the kernel whether the reader of a pipe or a socket has taken all bytes."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

@@ -1,7 +1,5 @@
 """The methods of an AMQP channel that kombu calls, as requests to the bridge."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -6,8 +6,6 @@ acknowledges it, so the task would run again.  Celery has no hook for this, so t
 pool's own fields.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from weakref import WeakKeyDictionary
 

@@ -4,8 +4,6 @@ kombu repeats a failed send, and each attempt waits for the cluster.  So the att
 share a deadline.  Workers and beats have none, because Celery drops what they cannot send.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import sys

@@ -1,7 +1,5 @@
 """The shared schedule for django-celery-beat: `celery beat --scheduler distlog-django`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """A message as the value of a record: JSON, so that operators can read tasks and dead letters."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

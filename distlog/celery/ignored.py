@@ -1,7 +1,5 @@
 """Warns of the settings that an app brings along from Redis or RabbitMQ, and that do nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

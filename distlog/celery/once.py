@@ -1,7 +1,5 @@
 """Warnings that a process logs only once, although it meets their cause again and again."""
 
-from __future__ import annotations
-
 import logging
 from functools import lru_cache
 

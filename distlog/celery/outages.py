@@ -4,8 +4,6 @@ Celery acknowledges or rejects such a task.  An outage of RabbitMQ breaks the co
 task returns all the same.  But the bridge outlives an outage, and would finish the task afterwards.
 """
 
-from __future__ import annotations
-
 import logging
 import weakref
 from collections.abc import Callable

@@ -6,8 +6,6 @@ Each message is a 4-byte size and MessagePack.  Both ends are the same program, 
 no versions.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import Enum
 

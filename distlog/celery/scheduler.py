@@ -6,8 +6,6 @@ cluster stores only the first of these tasks (bridge/runs.py).  No beat leads, s
 replaced.
 """
 
-from __future__ import annotations
-
 import logging
 import uuid
 from datetime import datetime

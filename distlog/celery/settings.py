@@ -1,7 +1,5 @@
 """Reads the broker's URL, `broker_use_ssl` and `broker_transport_options`."""
 
-from __future__ import annotations
-
 import contextlib
 import operator
 import os

@@ -7,8 +7,6 @@ doubt lasts, the connection ends, and Celery drops its reserved tasks.
 Celery forgets to drop those that wait in a pool of threads, and the checks here drop them too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Callable

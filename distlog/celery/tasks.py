@@ -1,7 +1,5 @@
 """Reads Celery's own fields in messages, so that the cluster can keep delays and revocations."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

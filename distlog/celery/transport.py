@@ -1,7 +1,5 @@
 """kombu's entry point: connects to the bridge, and waits for its deliveries."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

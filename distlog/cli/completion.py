@@ -3,8 +3,6 @@
 Add the line for your shell from the examples to its start-up file.
 """
 
-from __future__ import annotations
-
 import argparse
 
 EXAMPLES = (

@@ -1,7 +1,5 @@
 """The entry point of `distlog`: runs a command, and turns any error into one line and a code."""
 
-from __future__ import annotations
-
 import gc
 import importlib
 import logging

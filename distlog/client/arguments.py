@@ -3,8 +3,6 @@
 A wrong type raises TypeError, and a wrong value raises InvalidRequest.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta

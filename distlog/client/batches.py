@@ -5,8 +5,6 @@ returns records, and `from_offset` returns a batch.  Programs never see a run, b
 boundaries depend on when and where the log was read.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Times relative to now: a time that long ago, and the header that delays a record in queues."""
 
-from __future__ import annotations
-
 import math
 from datetime import timedelta
 

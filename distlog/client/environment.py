@@ -3,8 +3,6 @@
 The variables name the cluster and the login.  The commands use the same variables.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import time

@@ -1,7 +1,5 @@
 """The client's values for consumer groups, and the settings of a group member."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The call that asks a node who the caller is, and its result."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from distlog.api.log.v1 import log_pb2

@@ -1,7 +1,5 @@
 """The calls that move partitions between shards, and their values."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The calls to one particular node, each with a single attempt."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """The calls that describe and change queues, and their values."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The calls that set and show quotas, and their values."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

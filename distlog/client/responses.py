@@ -1,7 +1,5 @@
 """Converts protobuf messages to the client's values."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The calls of the schema registry, and their values."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The calls about shards, and their values."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The calls that show and abort the transactions of Kafka producers, and their values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any

@@ -1,7 +1,5 @@
 """The request that sets a user's password: it carries SCRAM credentials, not the password."""
 
-from __future__ import annotations
-
 from distlog.api.log.v1 import log_pb2
 from distlog.client.environment import random_bytes
 from distlog.errors import InvalidRequest

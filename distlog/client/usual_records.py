@@ -4,8 +4,6 @@ A *usual* record has bytes as its value, and perhaps as its key.  Its headers ar
 dict of ASCII names and bytes.  It has no null, no delay and no time of its own.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.api.large_field import varint

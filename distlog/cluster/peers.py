@@ -3,8 +3,6 @@
 node/membership/known_peers.py implements it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

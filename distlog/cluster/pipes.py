@@ -15,8 +15,6 @@ The reader gets a prefix of the messages that were sent.  A pipe ends with its c
 repeats nothing.  This module does not know what the messages mean.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterator

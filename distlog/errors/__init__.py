@@ -11,8 +11,6 @@ The docstring of each class says what the error means, then what to do.
 `make reference` copies that to docs/use/errors.md.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The base class of all errors: its fields, its text, and its form in a gRPC status."""
 
-from __future__ import annotations
-
 import dataclasses
 import typing
 from dataclasses import dataclass

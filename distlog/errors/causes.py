@@ -4,8 +4,6 @@ An error has a cause only if code must tell it from the other errors of its clas
 values, so they never change.  They are plain strings, so that older versions can unpickle an error.
 """
 
-from __future__ import annotations
-
 # --- InvalidRequest, from a node ------------------------------------------------------------------
 
 # The topic already has exactly the requested number of partitions.

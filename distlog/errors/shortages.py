@@ -1,7 +1,5 @@
 """The ways in which a node can be full, in the words of errors, logs and `distlog doctor`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

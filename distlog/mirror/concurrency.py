@@ -1,7 +1,5 @@
 """Runs an action for many partitions, topics or groups, a few at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice

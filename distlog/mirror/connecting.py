@@ -4,8 +4,6 @@ librdkafka retries a failed connection for ever, and its calls only time out.  T
 log, which a client delivers when it is polled.  So poll each client every few seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -6,8 +6,6 @@ Kafka's consumers would skip to the end by default.  A group gets out of range i
 - It is in a gap, as at a transaction's marker, which expires with the record before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from distlog.client import Client, TopicRange

@@ -4,8 +4,6 @@ The functions and structures are librdkafka's stable interface.  The only privat
 client's first field is its `rd_kafka_t`.  So the extra `kafka` allows only the checked versions.
 """
 
-from __future__ import annotations
-
 import ctypes
 from contextlib import ExitStack
 from ctypes import c_int, c_size_t, c_void_p

@@ -1,7 +1,5 @@
 """Decides whether a topic of the source can be copied to the target's topic of the same name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from distlog.base.display import duration_text

@@ -1,7 +1,5 @@
 """Names the topics, settings, groups and ACLs that are not copied, for the plan and a promotion."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from distlog.base.display import count_text, names_text

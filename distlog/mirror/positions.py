@@ -8,8 +8,6 @@
 - It reads beyond the end of an offset's metadata, into the heap that holds the login's secret.
 """
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

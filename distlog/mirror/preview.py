@@ -1,7 +1,5 @@
 """Lists what a mirror would copy, and what would stop it.  It changes neither cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Turns mirror topics into ordinary ones: after checks against the source, or without it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from distlog.api.log.v1.log_pb2 import QueueSummary

@@ -3,8 +3,6 @@
 Any line may hold a secret, so an error names the line's number and never its text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

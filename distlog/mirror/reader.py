@@ -6,8 +6,6 @@ happens after a read, and before its records leave.  The other order would copy 
 connections were shorter than the comparisons.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial

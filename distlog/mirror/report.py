@@ -1,7 +1,5 @@
 """Tells the operator what a mirror does, without repeating a warning in every round."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

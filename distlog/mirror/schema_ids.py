@@ -5,8 +5,6 @@ placeholder with a far higher id, and deletes it again.  Imports of lower ids st
 A new history would skip ids too, but would fence all clients, even in a practice failover.
 """
 
-from __future__ import annotations
-
 from distlog.client import Client
 from distlog.errors import InvalidRequest
 from distlog.mirror import target

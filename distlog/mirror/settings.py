@@ -4,8 +4,6 @@ No foreign value stops a topic.  A value that distlog lacks becomes its equivale
 value that deletes least.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

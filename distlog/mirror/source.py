@@ -1,7 +1,5 @@
 """Asks the source for its topics, groups, queues and ACLs, with confluent-kafka's admin client."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import warnings

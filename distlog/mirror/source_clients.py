@@ -3,8 +3,6 @@
 librdkafka reads its files only once, and a node ends a connection when its certificate expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The calls to the target that `Client` does not offer."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 The command's arguments and output may hold secrets, so no error quotes them.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -4,8 +4,6 @@
 asks for the ids several times in a second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import ExitStack
 from ctypes import POINTER, byref, c_char_p, c_int, c_size_t

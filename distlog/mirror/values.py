@@ -1,7 +1,5 @@
 """The values and errors that the parts of a mirror exchange."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence

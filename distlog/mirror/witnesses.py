@@ -7,8 +7,6 @@ The reader names witnesses after each new connection.  A topic without an id als
 each read, because librdkafka reads on in a new topic that has the name of a deleted one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any

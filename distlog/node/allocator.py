@@ -6,8 +6,6 @@ load.  With these settings, glibc keeps freed memory for the next buffer, and th
 memory when the load is over.  Other C libraries are left alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 from collections.abc import Callable, Mapping

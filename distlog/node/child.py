@@ -4,8 +4,6 @@ A message consists of its size and then its bytes.
 The child ends when its socket closes, so it does not outlive the node.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -10,8 +10,6 @@ A message is a MessagePack array.  The socket's buffer limits how far the child 
 module imports little, because the child imports it.
 """
 
-from __future__ import annotations
-
 import gc
 import socket
 from collections.abc import Iterator, Sequence

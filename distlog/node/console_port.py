@@ -6,8 +6,6 @@ If that default port is taken, the node runs without a console.
 A node without the port still answers the calls of other nodes' consoles.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 

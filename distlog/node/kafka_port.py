@@ -4,8 +4,6 @@ If the default port is taken and the operator did not ask for one, the node runs
 So commands that start several nodes on one machine need no Kafka addresses.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import replace

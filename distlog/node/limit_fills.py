@@ -4,8 +4,6 @@ A full table of producers or ids evicts the entry that was unused for longest, w
 unless its client is still at work.  So only their entries in use count.
 """
 
-from __future__ import annotations
-
 from distlog.state.kafka_producers import LIMITS
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.machine import StateMachine

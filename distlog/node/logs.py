@@ -9,8 +9,6 @@ all lines by package and level, and keeps the last warnings and errors for the s
 It counts warnings even if the level hides them.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math

@@ -3,8 +3,6 @@
 Nodes cannot see whether `distlog mirror` runs.  They see only the times that it sets in topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from distlog.base.display import count_text, duration_text, names_text

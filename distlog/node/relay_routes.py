@@ -1,7 +1,5 @@
 """Finds the connection to the member that a call's header `distlog-route` names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

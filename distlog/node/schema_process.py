@@ -5,8 +5,6 @@ millions of elements.  If a job needs too much, the kernel ends the child, and t
 another one.  This module imports little, because the child imports it.
 """
 
-from __future__ import annotations
-
 import resource
 import signal
 import socket

@@ -1,7 +1,5 @@
 """What a node reports about itself, in the Status call and on its monitoring port."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The settings and the interfaces of a node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random

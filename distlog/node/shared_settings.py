@@ -4,8 +4,6 @@ Otherwise one shard would let in clients that the others refuse, or could not se
 The console's flags are absent, because only shard 0 serves HTTP.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from distlog.cluster.replicated_log import ReplicatedLog

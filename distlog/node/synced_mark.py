@@ -1,7 +1,5 @@
 """Records once a second how far the journal is synced (storage/journal_marks.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

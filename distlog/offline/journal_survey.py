@@ -1,7 +1,5 @@
 """Reads a stopped node's journal: checks that it fits the checkpoint, and lists its operations."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import itertools

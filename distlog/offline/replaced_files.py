@@ -5,8 +5,6 @@ checkpoint and journal, which are needed only for the names of the topics.  The 
 `groups/0` of a node has the same layout.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import suppress

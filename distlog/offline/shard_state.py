@@ -3,8 +3,6 @@
 No function returns the bytes of a metadata record for display: they may hold the keys of users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ This module accepts a data directory, the directory of one log, or a directory i
 It opens no file for writing.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable

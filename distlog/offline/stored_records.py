@@ -3,8 +3,6 @@
 The log may be damaged.  docs/change/formats.md describes the formats.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from contextlib import closing

@@ -4,8 +4,6 @@ Logs have no transaction markers.  The checkpoint has the transactions that ende
 journal has the commands that end later transactions.  On a data shard, metadata records end them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

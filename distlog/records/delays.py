@@ -1,7 +1,5 @@
 """The header that delays a record in queues.  Ordinary consumers ignore it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 # The header's value is milliseconds since the Unix epoch, as decimal digits.

@@ -3,8 +3,6 @@
 `distlog produce --format json` reads such lines (docs/reference/files.md).
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable
 from typing import Any

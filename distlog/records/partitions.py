@@ -5,8 +5,6 @@ As text, partition 0 of the topic `orders` is `orders`, and partition 3 is `orde
 Topic names contain no colon, so the text is unambiguous.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from functools import lru_cache

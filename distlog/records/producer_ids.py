@@ -8,8 +8,6 @@ A producer uses its id on every shard.  So the id cannot come from a raft index:
 own indexes, and a replaced shard uses them again.  Older ids have their home on shard 0.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 RANDOM_BITS = 57

@@ -3,8 +3,6 @@
 The libraries of a format are imported at its first use.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from distlog.schemas.source import (

@@ -3,8 +3,6 @@
 Both directions keep to the limits of depth and size.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

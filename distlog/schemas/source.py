@@ -1,7 +1,5 @@
 """A schema as plain data, the interface of a parsed one, and the limits of both."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -7,8 +7,6 @@ A Protobuf payload begins with the path to its message in the file: a count and 
 all as zigzag varints.  A single zero stands for the first message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -19,8 +19,6 @@ If the disk accepts no lines, the node keeps running.  It logs the problem once,
 lines, and tries the disk again with the next line.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable

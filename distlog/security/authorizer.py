@@ -8,8 +8,6 @@ Until a node knows its policy, it denies everything that needs a right.  A node 
 cluster's rules when it has just started, or when it lags far behind its leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from distlog.errors import NoLeader

@@ -5,8 +5,6 @@ OpenSSL or BoringSSL checks the chain of trust, the host and the dates again in 
 No error quotes the content of a file.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

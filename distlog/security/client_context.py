@@ -1,7 +1,5 @@
 """The TLS context of a client that connects without grpcio."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

@@ -8,8 +8,6 @@ operator's own model, Casbin gets all rules, because distlog cannot know how tha
 Casbin never sees a denial: a denial must also win over the permissions of the caller's other names.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import Iterable, Iterator, Sequence

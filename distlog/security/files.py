@@ -1,7 +1,5 @@
 """Reads small files that other programs write, and detects their changes."""
 
-from __future__ import annotations
-
 import os
 import stat
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Makes certificates for testing: an authority, and signed certificates for nodes and clients."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field

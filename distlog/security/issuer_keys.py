@@ -7,8 +7,6 @@ If a fetch fails, the node keeps the old keys.  A key that a fetch lacks is *mis
 force until later fetches have confirmed that: a cache or a replica of the issuer may lag.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

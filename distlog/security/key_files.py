@@ -3,8 +3,6 @@
 Refuses files that other users may read, and never shows a secret in an error.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import stat

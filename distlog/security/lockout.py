@@ -3,8 +3,6 @@
 A node cannot know which certificates exist, so it never warns where a certificate names the caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -4,8 +4,6 @@ This module, not asyncio's server, does the handshake of incoming connections.  
 the number of handshakes, give each a deadline and the newest certificates, and log why one failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ protocol.  A node checks the rights before it looks at a topic or a group, so a 
 nothing about them.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 from distlog.security.policy import Action

@@ -9,8 +9,6 @@ Passwords are compared as UTF-8 without normalization, as Kafka clients do.
 The limits here are part of the replicated format.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Callable

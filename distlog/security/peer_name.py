@@ -5,8 +5,6 @@ The template is KIND:TEXT, where {node} stands for the id of the node: `URI:dist
 node.  The template ANY accepts every name, so it needs an authority that signs only nodes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

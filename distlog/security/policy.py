@@ -19,8 +19,6 @@ With at least one rule, everything that no rule allows is denied.
 The limits here are part of the replicated format, because all nodes must accept the same policies.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

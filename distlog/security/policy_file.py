@@ -12,8 +12,6 @@ still being written may hold permissions without their denials.  A file that nev
 after CHANGING_COUNT_MAX checks, or its revocations would never count.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ Spreadsheets save such a file with semicolons or tabs, with headings, and with e
 end of short rows.  All of these are accepted.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Sequence

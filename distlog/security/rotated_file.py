@@ -6,8 +6,6 @@ Other users of this machine cannot read the files.  Writing blocks, so use a wor
 not synced, so a power cut may lose the last lines.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -9,8 +9,6 @@ The server computes only a few hashes; the client salts the password.
 Channel binding is not supported, because Kafka clients lack it.
 """
 
-from __future__ import annotations
-
 import binascii
 import hmac
 from collections.abc import Mapping

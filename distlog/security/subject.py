@@ -1,7 +1,5 @@
 """Returns the subject of a call: the name in the client's certificate."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -11,8 +11,6 @@ TLS checks a certificate only in the handshake.  So the ports end a client's con
 certificate expires, and all connections with certificates when a reload drops an authority.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -6,8 +6,6 @@ Only nodes with an issuer import this file.  A refusal quotes claims only if the
 them.  A refusal never contains PyJWT's error texts, which may quote the token.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from dataclasses import dataclass

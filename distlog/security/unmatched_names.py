@@ -4,8 +4,6 @@ Such names stay valid: stored rules must keep loading, and a certificate may hav
 `*.example.com`.  The commands and the nodes warn of them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 

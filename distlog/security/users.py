@@ -3,8 +3,6 @@
 The name of a user is a subject of the policy, like the name in a certificate.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 

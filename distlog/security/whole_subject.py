@@ -5,8 +5,6 @@ token.  Kafka uses Java's form of RFC 2253.  `Name.rfc4514_string` escapes fewer
 other values for attributes without a keyword, so a denial from Kafka would miss its certificate.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

@@ -7,8 +7,6 @@ action.  A role membership is kind 2 with subject and role.  A denial is kind 3 
 permission.  An unknown kind comes from a newer version, and stops the node.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 

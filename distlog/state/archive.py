@@ -13,8 +13,6 @@ Invariants
 - A partition with an archive has no hidden log, and its topic is not compacted.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from bisect import bisect_right

@@ -10,8 +10,6 @@ The header holds the only local value, the journal's durable sequence.
 The journal may be compacted only after the new checkpoint is durable.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

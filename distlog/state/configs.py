@@ -5,8 +5,6 @@ and `apply` checks only the size.  The typed views below use the default for a v
 cannot parse, so no stored text can stop a node.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ which the old directory acknowledged.  For the same reason a removed identity ca
 Each change is one journal entry that holds the whole new configuration (docs/change/formats.md).
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Mapping

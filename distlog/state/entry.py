@@ -7,8 +7,6 @@ The type byte belongs to pysyncobj: 100 tells it that the rest of the entry is o
 All numbers are little-endian.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

@@ -10,8 +10,6 @@ Only shard 0 knows the groups.  So a data shard asks for `needed_by_groups` befo
 Applying `TrimFinished` depends on these rules, so they are part of the replicated format.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

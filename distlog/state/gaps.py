@@ -4,8 +4,6 @@ A consumer group's offset may rest before such a run.  Once a trim has passed th
 table shows that the group has lost nothing (cluster/shards/group_losses.py).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

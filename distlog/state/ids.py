@@ -12,8 +12,6 @@ The first owner's log has the id of its partition.  Any later log of the partiti
 The ownership table (shards/ownership.py) names the present owner.
 """
 
-from __future__ import annotations
-
 SHARD_COUNT_MAX = 16
 SHARD_SHIFT = 43
 LOCAL_ID = 1 << 47

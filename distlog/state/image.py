@@ -3,8 +3,6 @@
 checkpoint.py stores the image in a file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum

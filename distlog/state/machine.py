@@ -14,8 +14,6 @@ An exception from this module means that the node must stop.
                  -> apply the journal's later entries
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

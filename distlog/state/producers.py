@@ -12,8 +12,6 @@ rows.
 Kafka producers follow different rules and have their own table: kafka_producers.py.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Container, Iterable, Sequence, Set
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The table only stores the limits.
 Each node meters its own clients (`server/common/quotas.py`).
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterable, Mapping, Sequence

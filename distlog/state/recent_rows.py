@@ -1,7 +1,5 @@
 """Counts the rows of a table that are in use.  A table that is full of older rows is healthy."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import islice

@@ -3,8 +3,6 @@
 The result of a refused command is its error.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec import Struct

@@ -9,8 +9,6 @@ Invariants
 - A version exists as long as a schema refers to that version.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Collection, Iterator, Sequence

@@ -9,8 +9,6 @@ All settings are replicated.
 The allowed ranges must also be the same on every node, or the replicas diverge.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass

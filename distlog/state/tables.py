@@ -5,8 +5,6 @@ To add a table, write its file, give `State` an attribute, and add a row to `SEC
 That row also says what a move and a new history do to the table (docs/change/extending.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

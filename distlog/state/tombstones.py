@@ -5,8 +5,6 @@ Until that pass, readers could still get the value that the tombstone deletes.
 Counting from the tombstone's own time would let a slow reader see the value and miss its deletion.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -15,8 +15,6 @@ The ownership table names a partition's owner.  Whether this shard has logs of t
 fact of its own.  A move *parks* the logs that the shard keeps, but must not serve (state/moves/).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

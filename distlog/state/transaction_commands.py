@@ -3,8 +3,6 @@
 kinds/transactions.py has their codecs and levels.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ times.  The result is then that of a stable sort of the whole table, which relea
 Each row has a *rank*, and the order is that of the ranks.  So both parts merge without a sort.
 """
 
-from __future__ import annotations
-
 import heapq
 import struct
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Measures the part of a log that a compaction pass may clean, from the batch tables alone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -12,8 +12,6 @@ zeros.  `ahead_s` and `unindexed_count` are totals of the segment up to this bat
 until the segment has a Kafka batch.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Nodes that applied the same entries have the same segments with the same bytes, 
 that the tables give.  One copy may end earlier, or be trimmed further.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from distlog.base.disk import Disk

@@ -1,7 +1,5 @@
 """Reads the remains of a damaged segment, for a backup.  Nothing here checks the records."""
 
-from __future__ import annotations
-
 import contextlib
 
 from distlog.base.disk import Disk, DiskFile

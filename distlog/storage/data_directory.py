@@ -19,8 +19,6 @@ A move copies the files, replaces FORMAT, and then deletes the old files.
 Versions that know no journal directory refuse format 2, so they never begin an empty journal.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

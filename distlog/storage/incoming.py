@@ -12,8 +12,6 @@ leave any part of `parts`.  A file gets a name in `topics` only when all its byt
 These names are durable only after `sync_names`: until then a power cut costs another copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial

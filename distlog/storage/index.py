@@ -6,8 +6,6 @@ Kafka batches have several offsets, and the batch table counts the offsets witho
 The index is a cache: recovery rebuilds it from store and table when they disagree.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

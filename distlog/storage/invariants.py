@@ -4,8 +4,6 @@
 they never change.  docs/change/formats.md explains each invariant.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -18,8 +18,6 @@ Generation 0 means that no node uses this journal: a move has not finished.
 Only such a journal is ever overwritten.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, replace
 

@@ -11,8 +11,6 @@ Each file holds one number.  Its checksum also covers the ids of the cluster and
 a mark means nothing after a rejoin or a recovery.  A missing or torn mark means nothing either.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing
 

@@ -12,8 +12,6 @@ A node goes by its checkpoint's mark.  `distlog verify` needs the log's own mark
 from a torn tail: batches up to the mark were synced, and later ones may be missing in any part.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing
 from typing import NamedTuple

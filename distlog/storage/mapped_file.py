@@ -11,8 +11,6 @@ Space is reserved in steps before it is written, so a full disk raises StorageFu
 has changed.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from distlog.base.disk import DiskFile, DiskMap, Octets

@@ -7,8 +7,6 @@ the same proof for one page.
 The checksums are optional.  If they are missing or wrong, a reader checks the whole table.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

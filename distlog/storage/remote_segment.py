@@ -1,7 +1,5 @@
 """Opens a segment's object as an ordinary sealed `Segment`, so the usual checksums cover reads."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator
 from functools import partial

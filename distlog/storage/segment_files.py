@@ -4,8 +4,6 @@ A segment of base offset B is `B.log` (store), `B.idx` (index) and `B.batch` (ba
 as 20 digits.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ The name of an object fixes its bytes, because the checksum of the table covers 
 every batch.  So it does no harm if an upload is repeated, or if two nodes upload the same segment.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Iterator

@@ -11,8 +11,6 @@ data is still in the processor's cache when it is checked.  A second thread that
 nothing, because the interpreter's lock is handed over too slowly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

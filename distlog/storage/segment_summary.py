@@ -1,7 +1,5 @@
 """Answers questions about the sizes and times of many segments, without a visit to each."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable, Iterator
 from itertools import accumulate

@@ -4,8 +4,6 @@ A log that is set aside has the usual files, from the segment of its first saved
 begins at that batch.  The earlier bytes of that segment's store are a hole, so they take no space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

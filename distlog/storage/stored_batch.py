@@ -4,8 +4,6 @@ A right checksum shows only that the bytes have not changed since they were writ
 A batch may still be malformed, so every reader decodes it under `StoredBatch.guard`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from types import TracebackType

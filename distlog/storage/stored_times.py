@@ -8,8 +8,6 @@ A row counts only if it has its checksum and names the segment's table.  The fil
 logs' directories, because versions up to 0.6.0 cannot remove a log that has unknown files.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable

@@ -5,8 +5,6 @@ A deep one checks every checksum and every row (segment_scan.py).
 No file is opened for writing.  Notes describe the changes that the next start would make.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Operations on whole files, for the directories of a node: read, replace, copy and move."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import closing

@@ -13,8 +13,6 @@ Only a busy node buffers, and only while its owner calls `WriteBuffers.tick`.
 The files of an idle node hold every applied record.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from itertools import islice

@@ -5,8 +5,6 @@ before each outage, and deleted afterwards if nobody has used it.  If the spare 
 compares the topics before and after a failover would find one more.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -5,8 +5,6 @@ checkpoint, and from the journal after it, and the result does not depend on whe
 A call to the node would not do: it would exist in production, and a killed node cannot answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Reads and writes records at one node, and never at another."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

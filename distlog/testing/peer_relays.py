@@ -9,8 +9,6 @@ A connection is cut while its ends are on different sides.  A node without a sid
 A cut connection drops its bytes in silence, as a broken network does.  It closes when it is healed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

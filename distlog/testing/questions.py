@@ -4,8 +4,6 @@ A fork of the supervisor runs each of them.  So the test process need not load g
 supervisor starts no thread.  Arguments and answers are JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Mapping

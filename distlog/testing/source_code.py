@@ -1,7 +1,5 @@
 """Read from a test's source code whether the test uses the topic of a fixture."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from typing import Any

@@ -9,8 +9,6 @@ the request's id.  Slow work runs in a fork, which reports on a pipe of its own.
 interrupted while it waits delays no later request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -4,8 +4,6 @@ A guide shows a program with a line that is only a link to its file, and a code 
 This module fills that block with the file, without the docstring, which the guide replaces.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

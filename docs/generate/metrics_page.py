@@ -1,7 +1,5 @@
 """Write docs/operate/metrics.md: `make metrics`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from distlog.node.monitoring.metrics import document

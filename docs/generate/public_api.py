@@ -6,14 +6,13 @@ list.  `make api` writes that file.
 A member of a public class is public unless its name begins with an underscore or is in INTERNAL.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import inspect
 import re
 import sys
 import typing
+from annotationlib import Format
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
@@ -230,7 +229,7 @@ def assigned_names(owner: type) -> list[str]:
 
 def signature_of(function: Any) -> inspect.Signature:
     """Return a signature as a caller sees it."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     parameters = [
         each.replace(annotation=type_text(each.annotation, function.__module__))
         for each in signature.parameters.values()

@@ -1,7 +1,5 @@
 """Write the pages of settings, limits and errors in the manual: `make reference`."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import math

@@ -3,8 +3,6 @@
 Editors read source code, so each method needs a real signature and a real docstring.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -4,8 +4,6 @@ Copies the pages to a directory, adds the navigation and the reference, and runs
 So the pages in the repository need nothing but plain Markdown.  Every warning fails the build.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """The reference of the commands, in Markdown, from their parsers."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Iterator

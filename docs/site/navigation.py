@@ -1,7 +1,5 @@
 """The site's navigation, which the lists of docs/README.md define."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass, field

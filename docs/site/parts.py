@@ -3,8 +3,6 @@
 Each part has its own navigation and its own search page.  A link leads to the other part.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from docutils import nodes

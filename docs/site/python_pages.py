@@ -1,7 +1,5 @@
 """The reference of the Python API, in reStructuredText, from the list of public names."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 

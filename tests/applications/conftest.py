@@ -3,8 +3,6 @@
 With SHARDS=3 in the environment, it has three shards, and spreads all topics over them.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Three real nodes and an application, and what the tests do to them: kill, restart, compact."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Installs each application from its registry into .venv/applications."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import venv

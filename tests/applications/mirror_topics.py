@@ -1,7 +1,5 @@
 """Topics of a real Kafka broker that are hard to copy.  Each function creates one."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

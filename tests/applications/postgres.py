@@ -1,7 +1,5 @@
 """A temporary PostgreSQL on loopback, for Debezium and Django."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

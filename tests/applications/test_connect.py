@@ -3,8 +3,6 @@
 A worker has no local state: its connectors and their positions are in compacted topics.
 """
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The manual's Django programs on a real PostgreSQL, at three real nodes."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -3,8 +3,6 @@
 The tests share the broker and the nodes.  Each has its own topics and groups.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

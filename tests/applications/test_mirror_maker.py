@@ -3,8 +3,6 @@
 The settings are those of docs/reference/workarounds.md.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

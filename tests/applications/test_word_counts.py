@@ -4,8 +4,6 @@ Each program has the arguments ADDRESSES STATE_DIRECTORY GUARANTEE.  It reads th
 writes each word with its new count to `counts`.  Its group is `counter`.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Writes, reads and configures the topics of distlog or of Kafka, with librdkafka."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import NamedTuple

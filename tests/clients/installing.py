@@ -1,7 +1,5 @@
 """Installs each client from its registry into .venv/clients, and returns its command."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

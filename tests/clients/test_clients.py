@@ -11,8 +11,6 @@ It logs in as alice by SCRAM; NAME is the topic and the group.
     delete
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 

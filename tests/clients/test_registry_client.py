@@ -1,7 +1,5 @@
 """franz-go's client of the schema registry works at a follower: `make test-clients`."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 

@@ -8,8 +8,6 @@ Each program knows only the last shard's addresses, and does three things at onc
     read        NAME-out in a group, and print each record's partition, offset and number
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import defaultdict

@@ -5,8 +5,6 @@ work     in the group that has the topic's name, reject the job `bad`, renew `sl
          the confirmation
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -6,8 +6,6 @@ Each load writes rising numbers to a topic of its own, and reads them in a group
 Any error that reaches the program fails the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import ssl

@@ -4,8 +4,6 @@
 An existing file changes only with a new version of its format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -6,8 +6,6 @@ It produces two records, consumes them, requests one that does not exist, and pr
 JSON.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """Clients of the system before distlog work unmodified: same names, same fields, same bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

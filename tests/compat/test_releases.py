@@ -1,7 +1,5 @@
 """This version opens, verifies, inspects and serves older versions' data, byte for byte."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

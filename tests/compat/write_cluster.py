@@ -4,8 +4,6 @@ Run `python -m tests.compat.write_cluster VERSION`, where VERSION is a key of `R
 Nothing in the data expires, so its tests do not depend on the date.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -6,8 +6,6 @@ NAME.json describes the input, not the result of reading it back.
 Random bytes and times are fixed, so the same code writes the same bytes.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

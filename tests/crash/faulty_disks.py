@@ -3,8 +3,6 @@
 A crash matrix that passes with one of these disks cannot find such a bug.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

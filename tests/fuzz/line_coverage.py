@@ -1,7 +1,5 @@
 """Minimal line coverage of chosen functions, for a figure that a test prints and asserts."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from types import CodeType, FrameType, FunctionType

@@ -7,8 +7,6 @@
 `fields` gives a message's fields other legal values, so it is well-formed but hostile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Frames of every kind recorded from a real cluster, and the disk of one of its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

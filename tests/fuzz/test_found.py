@@ -1,7 +1,5 @@
 """Regression tests for bugs that fuzzing found."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -6,8 +6,6 @@ docs/decisions/raft.md lists what only a leader can do, and what stops
 a node on purpose.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

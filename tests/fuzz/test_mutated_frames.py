@@ -7,8 +7,6 @@ The test's own decoder instances decide whether a frame is a legal message.
 `check_change` defines what a legal message may change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

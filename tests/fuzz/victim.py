@@ -4,8 +4,6 @@ The node runs the real code on virtual time.
 Its connections bypass the network, so it handles each frame at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

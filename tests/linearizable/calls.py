@@ -1,7 +1,5 @@
 """Sends one request of a history to one node with generated stubs, and classifies the answer."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A client that draws random requests, sends them to its node, and records each attempt."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import deque

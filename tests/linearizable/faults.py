@@ -1,7 +1,5 @@
 """The faults of a run.  Each one begins at a healthy cluster, and ends with all nodes running."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What the clients asked and saw in one round.  `porcupine/main.go` reads these classes as JSON."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builds the Go program in porcupine/, and has it judge histories."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ Each function takes the calls of a linearizable history.  It yields copies with 
 none if the history has no suitable call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """One run: three nodes, a round of concurrent clients for each fault, and the final read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Opens the console in headless Chromium, and acts as its user."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs a real nginx in front of a node, with the manual's recipe."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -3,8 +3,6 @@
 Three real nodes run on free ports, while a client writes and reads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The console shows the true state in a real browser, behind a real nginx, under a path prefix."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import time

@@ -1,7 +1,5 @@
 """A user works with the console in a real browser, at a follower of three real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """A user finds records and works with them, in one browser at one real node."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import json

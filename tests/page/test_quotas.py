@@ -1,7 +1,5 @@
 """The console's view of quotas, in a real browser."""
 
-from __future__ import annotations
-
 from playwright.async_api import expect
 
 from distlog.client import Client

@@ -3,8 +3,6 @@
 All stories share one node, one proxy and one browser.
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io

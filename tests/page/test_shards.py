@@ -1,7 +1,5 @@
 """A user works with the console of two shards, also while one of them is down."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A user with a token and a quota works on a topic with Avro keys and values."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

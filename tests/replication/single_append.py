@@ -1,7 +1,5 @@
 """One append at one node, without the retries and the redirects of the client."""
 
-from __future__ import annotations
-
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc

@@ -3,8 +3,6 @@
 A killed process keeps its unsynced writes, so only simulated disks can show a missing fsync.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.client import Client

@@ -1,7 +1,5 @@
 """Discovery adds a node: an empty node finds a member, becomes a voter, and gets the records."""
 
-from __future__ import annotations
-
 from distlog.client import Client
 from tests.support.process_cluster import until
 from tests.system.member_changes import MakeGrowing, all_vote, come_by

@@ -3,8 +3,6 @@
 `test_followers.py` checks on virtual time that a record is readable within half a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A follower names the leader, and catches up after a restart."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -5,8 +5,6 @@ every node has each acknowledged record once, at its offset, and all nodes have 
 `make torture ROUNDS=60` runs more rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import cycle

@@ -1,7 +1,5 @@
 """Both protocols share one log: a record written by gRPC or by Kafka is read by both."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.client import Client

@@ -1,7 +1,5 @@
 """The bodies of async tests really run, with their fixtures and their runner's arguments."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The counts of several workers are summed at the end of the run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from types import SimpleNamespace
 

@@ -3,8 +3,6 @@
 `test_runbooks.py` checks three pages more strictly.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import importlib

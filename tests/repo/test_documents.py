@@ -1,7 +1,5 @@
 """Everything that the docs refer to exists."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import tomllib

@@ -1,7 +1,5 @@
 """The page of limits has every limit of the listeners, and takes each value from the code."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The lock file pins every dependency of pyproject.toml, and installs from any package index."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Nothing in distlog makes code, or objects of arbitrary classes, from somebody else's bytes."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

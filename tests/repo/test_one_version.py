@@ -1,7 +1,5 @@
 """The manual describes the current version.  Only a few pages name older ones."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A test that continues after its timeout fails."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The public Python API is recorded and documented, and is the same with and without `async`."""
 
-from __future__ import annotations
-
 import builtins
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The tables of settings and errors in the docs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

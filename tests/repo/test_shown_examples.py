@@ -1,7 +1,5 @@
 """The guides show the programs of examples/ as they are."""
 
-from __future__ import annotations
-
 from docs.generate.examples import GUIDES, ROOT, SHOWN, with_programs
 
 # Users run this program as it is, and it is too long for a guide.

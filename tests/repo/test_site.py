@@ -1,7 +1,5 @@
 """The site has every page and every command, and a broken link fails its build."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

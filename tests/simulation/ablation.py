@@ -9,8 +9,6 @@ network (a duplicate message, an acknowledgement that is a term late), or if it 
 A directed schedule then shows the fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor

@@ -7,8 +7,6 @@
 A campaign that exercised too little proves nothing, so it fails below minimum counts.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

@@ -3,8 +3,6 @@
 Each client records only its responses in a `History`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

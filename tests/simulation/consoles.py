@@ -1,7 +1,5 @@
 """The consoles of a simulated cluster with users and rules."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """The faults of a schedule.  They come from one generator, so the seed determines them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

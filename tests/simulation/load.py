@@ -1,7 +1,5 @@
 """A steady write load on a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.errors import (

@@ -1,7 +1,5 @@
 """Adds, removes and upgrades members of a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -12,8 +12,6 @@ A cluster of fewer than three voters loses no disk, because one of two voters ma
 of an acknowledged record.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@
 Its `failures` list the violations, and two identical runs have the same `trace`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Simulated clusters with short journals, in which a lagging node needs a snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A writer that follows the leader, and measures how long the cluster makes no progress."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import count

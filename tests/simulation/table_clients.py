@@ -3,8 +3,6 @@
 Each reader must end with the table that a dict gives.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -5,8 +5,6 @@ Each core runs one *turn* after another: a pytest process with one kind of test 
 test begins.  The running tests finish, so that the end of the time cannot hide a hang.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

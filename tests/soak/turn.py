@@ -4,8 +4,6 @@ The file `--events` gets a line when a test begins, and one when it ends: "began
 "skipped" or "failed", and the command that repeats the test.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Test CAs and certificates: valid certificates, and every kind of invalid certificate."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

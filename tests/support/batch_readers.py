@@ -1,7 +1,5 @@
 """Parse batches with the Kafka clients' own readers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiokafka.record.memory_records import MemoryRecords as AiokafkaReader

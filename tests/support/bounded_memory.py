@@ -1,7 +1,5 @@
 """A memory limit for the code under test."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Makes logs buffer their small batches, as the logs of a busy node do."""
 
-from __future__ import annotations
-
 from distlog.storage.write_buffers import BUSY_BATCH_COUNT, WriteBuffers
 
 

@@ -1,7 +1,5 @@
 """Faults for one produce request, and the errors that the client sees."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from distlog.errors import (

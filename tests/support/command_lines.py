@@ -1,7 +1,5 @@
 """Checks command lines with the installed program's own parsers and configuration."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Mapping, Sequence
 

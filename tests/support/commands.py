@@ -1,7 +1,5 @@
 """Run commands in this process, or in a subprocess when pipes and exit codes matter."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

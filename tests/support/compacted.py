@@ -1,7 +1,5 @@
 """Compacted topics: settings, records in every stored form, and passes on a bare state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any

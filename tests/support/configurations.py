@@ -1,7 +1,5 @@
 """Configurations for tests, drawn by hypothesis."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from distlog.state.configuration import Addresses, Configuration

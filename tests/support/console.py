@@ -1,7 +1,5 @@
 """A client of a node's JSON API."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 Each worker sends its own counts, and pytest prints their sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

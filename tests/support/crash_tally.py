@@ -4,8 +4,6 @@ A case is one damaged or interrupted disk that was opened and compared with the 
 Each test asserts a minimum for its own counts, so that no change can shrink the matrix unnoticed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

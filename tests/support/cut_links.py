@@ -1,7 +1,5 @@
 """Cuts the links between the shards of real nodes, whose clients and own members stay connected."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Every function returns a new disk and leaves its argument unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations
 from random import Random

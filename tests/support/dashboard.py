@@ -1,7 +1,5 @@
 """Reads the panels and queries of the Grafana dashboard and the alert rules."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -4,8 +4,6 @@ The tests need no Grafana, so this is not a screenshot.
 It draws the same panels with one value for each series.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape

@@ -1,7 +1,5 @@
 """Sample directories for the tests of inspect, verify and import."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A world creates nodes of one backend and applies these events to them.
 A world's `Capabilities` say which events the backend cannot detect, and the suite checks that too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Runs the commands of examples/django_outbox, on SQLite or on another database."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

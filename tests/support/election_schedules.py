@@ -1,7 +1,5 @@
 """Schedules that break Raft unless a rule around pysyncobj prevents it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.cluster.raft.messages import AppendReply, VoteReply

@@ -1,7 +1,5 @@
 """Commands and entries for tests: builders, Hypothesis strategies, and comparison."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

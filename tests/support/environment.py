@@ -1,7 +1,5 @@
 """A fixture for the conftest.py of each directory whose tests call the command line in process."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs `distlog export`, and `distlog produce` with Parquet, in the event loop of a test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.cli.records import export, produce

@@ -4,8 +4,6 @@ If the variable FAILED_TESTS_FILE names a file, the names are also appended to t
 `.ci/run` prints the file when it ends.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

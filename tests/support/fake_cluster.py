@@ -9,8 +9,6 @@ refused request on a stream.  Each produce request consumes one of `faults`.  Wh
 left, requests succeed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """A scriptable fake of the Serf agent's RPC server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Self

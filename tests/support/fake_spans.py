@@ -1,7 +1,5 @@
 """A tracer that records its calls, for components that need no SDK."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

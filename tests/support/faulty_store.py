@@ -1,7 +1,5 @@
 """Wraps a working object store, and makes calls fail, stall or lose their responses."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

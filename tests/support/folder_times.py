@@ -1,7 +1,5 @@
 """With `--durations`, the summary of a run also has the time of each folder of tests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import PurePosixPath
 

@@ -1,7 +1,5 @@
 """Examples and expected rows for the tests of data frames."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal

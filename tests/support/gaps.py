@@ -1,7 +1,5 @@
 """Kafka batches with gaps, as compaction and aborted transactions leave them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """A listener on a free port over a real log, with a client, for the length of a `with` block."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Nodes whose advertised addresses lead nowhere, as behind a tunnel."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

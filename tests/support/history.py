@@ -1,7 +1,5 @@
 """The history of a simulated cluster's clients, and its check against the logs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.storage.log import StoredBatch

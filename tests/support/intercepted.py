@@ -1,7 +1,5 @@
 """Wraps the methods of real objects, so that a test can count, hold, refuse or answer calls."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Authlib authenticates its clients, and makes and signs their tokens (RFC 9068).
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A model of a journal: its expected state after each operation, by sequence."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import NamedTuple
 

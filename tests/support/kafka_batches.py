@@ -1,7 +1,5 @@
 """Kafka record batches as clients send them, made by a client's own library."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder

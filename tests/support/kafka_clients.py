@@ -1,7 +1,5 @@
 """Popular Kafka clients, wrapped to write records and read them back at any address."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Random kio messages of every API and version, and the node's reader without a connection."""
 
-from __future__ import annotations
-
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime, timedelta
 from random import Random

@@ -1,7 +1,5 @@
 """Kafka's messages as kio encodes them: an independent check of distlog's codec."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping
 from dataclasses import fields, is_dataclass

@@ -1,7 +1,5 @@
 """Sends requests to the Kafka listeners of a simulated cluster, and records the responses."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """A Kafka listener on a free port over a real log, and a raw client for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

@@ -4,8 +4,6 @@ The programs that copy use librdkafka.  So records are read with aiokafka, which
 with that library.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager

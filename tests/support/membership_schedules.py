@@ -1,7 +1,5 @@
 """Schedules that break a membership change unless a rule prevents it."""
 
-from __future__ import annotations
-
 from distlog.cluster.raft.rules import complete_rules
 from tests.support.voters import RulesMaker, Voters
 

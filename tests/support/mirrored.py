@@ -1,7 +1,5 @@
 """The records of an imagined source, and the batches and requests that mirror them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Rule sets with one rule disabled, to show that the rule is needed."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Draws the records of distlog's own clients, and frames them with protobuf's library."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

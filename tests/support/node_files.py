@@ -1,7 +1,5 @@
 """A node's data directory, written entry by entry by the node's components, without a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -9,8 +9,6 @@
 The node runs on any event loop, and has no threads and no sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ pytest-timeout raises an exception wherever the test is.
 Inside a callback, asyncio logs the exception and continues.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 

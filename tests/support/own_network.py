@@ -3,8 +3,6 @@
 Needs `unshare`, and root or user namespaces.
 """
 
-from __future__ import annotations
-
 import fcntl
 import importlib
 import socket

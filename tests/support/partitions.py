@@ -1,7 +1,5 @@
 """Short ways to name a partition in a test."""
 
-from __future__ import annotations
-
 from distlog.records.partitions import TopicPartition, split_log_name
 from distlog.state.machine import DEFAULT_TOPIC
 

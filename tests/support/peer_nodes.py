@@ -1,7 +1,5 @@
 """Nodes for the peer transport's tests: a PeerNetwork with an owner that records its events."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Mapping

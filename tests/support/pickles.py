@@ -1,7 +1,5 @@
 """Pickles with a side effect: loading one creates a directory that a test can detect."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import zlib

@@ -3,8 +3,6 @@
 conda-forge builds Python for kernels without these calls, so its `os` and `signal` lack them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 

@@ -1,7 +1,5 @@
 """Opens a voter's journal as a power cut would leave it."""
 
-from __future__ import annotations
-
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import Journal
 from tests.support.journal_history import DIRECTORY, sync

@@ -10,8 +10,6 @@ Each request is a JSON packet, with the new process's stdout, stderr and perhaps
 file descriptors.  The response is a number.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import importlib

@@ -5,8 +5,6 @@ collide.  Every wait is a condition with a deadline, and a node that exits unexp
 test at once.  Nodes are stopped by process handle, never by name.  Their output goes to a file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

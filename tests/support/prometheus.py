@@ -1,7 +1,5 @@
 """Prometheus and promtool, if Debian's package `prometheus` is installed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

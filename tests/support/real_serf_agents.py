@@ -1,7 +1,5 @@
 """Real Serf agents.  If Serf is not installed, the tests that need it are skipped with a reason."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

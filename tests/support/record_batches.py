@@ -1,7 +1,5 @@
 """Test batches, built by clients' own encoders, or field by field to make one field wrong."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

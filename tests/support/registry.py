@@ -1,7 +1,5 @@
 """Small Avro schemas, and the commands that register them."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A second gRPC server that relays to the server under test, and channels that ask for that."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The replicated log of an early release, with today's interface for partitions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.cluster.reads.status import LogExtent, PartitionDescription, TopicDescription

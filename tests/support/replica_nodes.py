@@ -3,8 +3,6 @@
 The nodes run the real code below gRPC.  Only the test injects faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from random import Random

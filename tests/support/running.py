@@ -4,8 +4,6 @@ A plain `async def test_...` needs nothing from here: tests/conftest.py runs it 
 loop.  A test that needs a virtual loop, a cluster or a server names its runner with `run_by`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """Small batches of every format, for the tests of runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """A small S3 server on loopback, whose responses a test can delay or replace."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

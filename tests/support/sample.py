@@ -1,7 +1,5 @@
 """The sample that CI runs: a quarter of the seeds and examples.  `--full-counts` runs them all."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """A listener that requires certificates and has a policy, and a channel for each subject."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

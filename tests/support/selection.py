@@ -4,8 +4,6 @@ Each worker imports every file that pytest collects.  So `-m quick` enters only 
 quick tests, and leaves out a file whose tests are all slow.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The Serf backend's world for the conformance suite: nodes with their own agents, on real time."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ A line that begins with "$ " is a command, and the lines below it are what a ter
 "..." in them stands for any text.  `pytest --rewrite` replaces the output that differs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pty

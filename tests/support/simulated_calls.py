@@ -9,8 +9,6 @@ each call has its own connection, with frames of [kind u8][size u32][payload].  
 connection gives UNAVAILABLE, and a machine without power is silent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -14,8 +14,6 @@ Writes through a map are not operations.
 The disk has no randomness of its own: the same calls give the same bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 from random import Random

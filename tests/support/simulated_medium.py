@@ -7,8 +7,6 @@ As on Linux, a failed sync leaves the pages readable and marks them clean.
 No later sync writes them, unless they are modified again.
 """
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Collection, Iterable, Iterator
 from random import Random

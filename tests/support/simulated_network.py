@@ -26,8 +26,6 @@ blocked.  The same seed gives the same run.
 Each link has its own random generator, so traffic elsewhere does not change its delays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -12,8 +12,6 @@ Tasks, timers and callbacks inherit the context in which they were made, so ever
 does belongs to its process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar

@@ -9,8 +9,6 @@ Shard 0 has the machines n1, n2 and n3, shard 1 has s1n1, s1n2 and s1n3, and so 
 a `SimulatedCluster` with its own `Watch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator

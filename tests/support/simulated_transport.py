@@ -3,8 +3,6 @@
 simulated_network.py connects them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

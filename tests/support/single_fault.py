@@ -4,8 +4,6 @@ fault = SingleFault(); run(fault)                     counts the calls
 for fault in fault.each(random, step): run(fault)     fails them in turn
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

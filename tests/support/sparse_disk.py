@@ -1,7 +1,5 @@
 """A simulated disk that allocates space only on write, as ZFS does."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.base.disk import Octets

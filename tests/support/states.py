@@ -1,7 +1,5 @@
 """A state machine on a simulated disk, with a journal in memory that can be applied again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -4,8 +4,6 @@ The servers and the tests run in a network namespace that has only loopback.  Se
 on all addresses, and no client library must reach a cloud or its metadata service.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

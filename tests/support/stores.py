@@ -3,8 +3,6 @@
 `make test-stores` runs every test that takes the fixture `store_url`, once for each provider.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import os

@@ -1,7 +1,5 @@
 """Helpers for scenarios on a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The totals of many simulated schedules, and the minimum counts that they must reach."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Protocol

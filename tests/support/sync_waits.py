@@ -1,7 +1,5 @@
 """Counts how often code waits for the syncs of a simulated disk."""
 
-from __future__ import annotations
-
 from tests.support.damage import SYNCING
 
 

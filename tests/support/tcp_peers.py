@@ -1,7 +1,5 @@
 """Waits for the events of peers that use real TCP."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 joserfc signs the tokens, and PyJWT verifies them.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

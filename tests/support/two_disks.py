@@ -3,8 +3,6 @@
 Each disk keeps or loses its own unsynced data, and no rename or link crosses between the disks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from random import Random
 from typing import Any

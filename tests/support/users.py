@@ -1,7 +1,5 @@
 """Stored users whose passwords are quick to check."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from distlog.security.passwords import Mechanism, credential_of, salted

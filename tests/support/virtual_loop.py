@@ -12,8 +12,6 @@ Two runs can still differ where Python orders objects by address, as in a set of
 cancels its children in that order).  So simulated code uses dicts instead of sets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import zlib

@@ -4,8 +4,6 @@ Nothing happens by itself.  `tick` advances the time and runs a voter, `deliver`
 messages from one voter to another, and `sync` finishes a group fsync.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from random import Random

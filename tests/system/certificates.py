@@ -1,7 +1,5 @@
 """Real clusters that use TLS certificates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

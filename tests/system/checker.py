@@ -11,8 +11,6 @@ It takes a history and the logs, and returns one sentence for each violated guar
 - All nodes have the same log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

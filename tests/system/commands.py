@@ -1,7 +1,5 @@
 """Run CLI commands as a user does: as processes with arguments, input, output and exit status."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator

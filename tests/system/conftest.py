@@ -3,8 +3,6 @@
 The fixtures always stop the nodes, and show the nodes' output when a test fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 

@@ -5,8 +5,6 @@ users these tests are skipped with a reason.  After a test, all its mounts and l
 removed, lazily if they are still in use.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Runs scenarios and Kafka's command line tools against a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Producers send their allowance of records as fast as acknowledgements arrive.
 So a test controls the amount, and still has calls in flight when it kills a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Starts, moves and removes members of a real cluster, and waits for the result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.process_cluster import ProcessCluster, free_ports, until

@@ -1,7 +1,5 @@
 """Exit codes and messages of commands that refuse their input."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The logs are read over gRPC and, after a clean stop, from their files.
 """
 
-from __future__ import annotations
-
 from tests.support.process_cluster import ProcessCluster
 from tests.system.checker import History, NodeLog, problems_of_run
 from tests.system.stored_log import differences, read_stored_log

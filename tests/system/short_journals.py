@@ -1,7 +1,5 @@
 """Real clusters with short journals: fill them, watch snapshot transfers, and compare nodes."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from random import Random

@@ -4,8 +4,6 @@
 The consistency rules are restated here, so that recovery cannot hide damage by repairing it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

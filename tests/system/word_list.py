@@ -1,7 +1,5 @@
 """A realistic input file from a seed: mostly words, but also all else that a line may hold."""
 
-from __future__ import annotations
-
 from random import Random
 
 LETTERS = b"abcdefghijklmnopqrstuvwxyz"

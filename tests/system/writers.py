@@ -1,7 +1,5 @@
 """Writers that keep appending to a real cluster while a test changes it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from random import Random

@@ -1,7 +1,5 @@
 """Fixtures for storage tests: the real disk, and the simulated disk that loses unsynced data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@ response, which can repeat the access key and the session token.
 So only the status, the error code and known phrases leave this module.
 """
 
-from __future__ import annotations
-
 import re
 
 from distlog.base.object_store.endpoints import corrected_url, endpoint_advice

@@ -1,7 +1,5 @@
 """An object store in a directory: each object is a file, which gets its name after its sync."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import secrets

@@ -1,7 +1,5 @@
 """Checks the address of a server, and corrects one that names the bucket."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from urllib.parse import urlsplit

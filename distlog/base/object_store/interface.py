@@ -1,7 +1,5 @@
 """The interface of an object store, and the rules that all implementations share."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator

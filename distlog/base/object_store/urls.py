@@ -4,8 +4,6 @@ Credentials come only from the environment, so a URL is safe to print.
 Errors never quote an invalid URL, because it may contain credentials.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import re

@@ -12,8 +12,6 @@ limit when it stops.
 The extra `otel` installs the SDK.  This module is loaded only if tracing is on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

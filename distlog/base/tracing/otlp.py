@@ -1,7 +1,5 @@
 """Makes the exporter that sends spans to a collector.  Importing it loads an HTTP client."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import requests

@@ -4,8 +4,6 @@ Tracing never keeps a node from starting.
 If it is impossible, the node logs one warning and runs without it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 

@@ -6,8 +6,6 @@ An SDK may call third-party samplers and processors.
 If they raise an error, the trace is incomplete, but the traced code continues.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import Any

@@ -6,8 +6,6 @@ The SDK reads some of them itself, but it replaces an unknown sampler or an inva
 default.  So they are checked here first, and a mistake turns tracing off.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A caller checks `is_on` once per request, and keeps the span that it gets.
 If that span is None, the request is not traced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass

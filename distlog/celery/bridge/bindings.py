@@ -12,8 +12,6 @@ Each key is a JSON list:
 Private queues have no rows of their own, because a crash would leave those behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

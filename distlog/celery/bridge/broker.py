@@ -1,7 +1,5 @@
 """The exchanges and queues under one prefix, which is what AMQP calls a virtual host."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

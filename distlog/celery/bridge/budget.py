@@ -8,8 +8,6 @@ streams whenever the room changes would make each task cost as much as the numbe
 - When there is room again, the resting queue whose last turn is the oldest asks first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

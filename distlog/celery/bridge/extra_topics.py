@@ -10,8 +10,6 @@ their own, which the same queue of distlog reads:
     PREFIX.queue-p9-hours.NAME   both
 """
 
-from __future__ import annotations
-
 import re
 import time
 from bisect import bisect_right

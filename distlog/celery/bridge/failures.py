@@ -1,7 +1,5 @@
 """Errors as AMQP's reply codes, which tell kombu whether to connect again."""
 
-from __future__ import annotations
-
 from distlog import errors
 from distlog.celery import protocol
 

@@ -3,8 +3,6 @@
 A detached worker, as under `celery multi`, has no standard error that the bridge could inherit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

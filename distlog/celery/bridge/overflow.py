@@ -4,8 +4,6 @@ A file can only be deleted whole.  So new messages go to a second file once the 
 be read, and the files take at most about twice the size of the messages that wait.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import tempfile

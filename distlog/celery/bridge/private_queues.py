@@ -4,8 +4,6 @@ Celery makes such queues all the time, so they exist only in their bridge.  Thei
 go through one topic for each kind of exchange, and every reader picks its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

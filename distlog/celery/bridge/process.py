@@ -1,7 +1,5 @@
 """The bridge's main program.  Its standard input is the control socket (launcher.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

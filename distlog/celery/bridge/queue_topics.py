@@ -1,7 +1,5 @@
 """Creates the topics of one task queue, and keeps their settings safe for tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

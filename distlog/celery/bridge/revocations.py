@@ -1,7 +1,5 @@
 """Revoked tasks, in a topic, because Celery's workers forget them when they end."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

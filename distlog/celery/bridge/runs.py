@@ -8,8 +8,6 @@ it is stored with an unsent task instead.  That has its own key, so that the nex
 A beat writes the unsent task again before each attempt, and the others take over only an old one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

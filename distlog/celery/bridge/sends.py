@@ -3,8 +3,6 @@
 kombu opens a new connection before it repeats a send.  So the memory belongs to the client.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Iterator

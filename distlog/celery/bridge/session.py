@@ -5,8 +5,6 @@ again.  An ended connection gets no more deliveries, but its running tasks keep 
 their outcomes still count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

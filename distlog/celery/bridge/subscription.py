@@ -1,7 +1,5 @@
 """One consumer of a queue, and the jobs that it has not acknowledged yet."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Container, Iterator

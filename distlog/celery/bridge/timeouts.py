@@ -1,7 +1,5 @@
 """Ends a sender's request at the timeouts that its app has set."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Creates the topics with fixed names, and corrects topics that other programs have created."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable
 from datetime import timedelta

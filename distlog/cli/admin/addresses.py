@@ -3,8 +3,6 @@
 Addresses belong to different clusters when old nodes come back after a restore.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

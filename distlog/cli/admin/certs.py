@@ -11,8 +11,6 @@ authority of your organization; docs/operate/certificates.md lists the fields th
 need.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -12,8 +12,6 @@ For `distlog mirror`, the subjects of mirror topics *follow* the source: a versi
 has withdrawn is marked as deleted.  Programs may be using any other subject here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

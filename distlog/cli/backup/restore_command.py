@@ -7,8 +7,6 @@ Consumer groups go on where they were, and users keep their passwords. Open tran
 aborted.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

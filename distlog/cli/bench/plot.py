@@ -3,8 +3,6 @@
 Needs matplotlib, which distlog does not install.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Sequence
 from typing import Any

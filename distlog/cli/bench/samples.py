@@ -5,8 +5,6 @@ read.  The report counts the samples that end after the warm-up and before the e
 work that is under way when the warm-up ends makes up for the work under way when the run ends.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -4,8 +4,6 @@ Linux ignores signals to process 1 unless it has a handler, and Python has no ha
 `docker stop` would wait for ten seconds and then kill the command.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from types import FrameType

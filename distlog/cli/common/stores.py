@@ -1,7 +1,5 @@
 """Shared code of the commands that use an object store."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -5,8 +5,6 @@ partial writes.  These occur on a disk that is nearly full, on a pipe while the 
 and on a pipe that another process has set to non-blocking.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

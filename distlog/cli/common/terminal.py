@@ -1,7 +1,5 @@
 """Output for people: errors, notes, progress, tables, and confirmations of permanent changes."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

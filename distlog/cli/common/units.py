@@ -1,7 +1,5 @@
 """Parses the sizes, ages and times in flags."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Shows a view again and again until Ctrl-C."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ The log becomes the topic `default` in a new data directory, and its node is a c
 distlog checks and copies every record, and does not change the old directory.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -9,8 +9,6 @@ PATH may also be DATA_DIR/backup-TIME, with the files that `recover` or `cluster
 replaced. The command then counts their records, and --records prints them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

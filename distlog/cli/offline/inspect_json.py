@@ -1,7 +1,5 @@
 """The JSON output of `distlog inspect`."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The text output of `distlog inspect`: the most important things first, one per line."""
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The output of `distlog inspect` for stored records, and for the files that a repair replaced."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence

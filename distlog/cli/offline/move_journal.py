@@ -4,8 +4,6 @@ The node stays the same member. Run the command as the node's user. If it is int
 again: the node has one complete journal at every moment.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from random import SystemRandom

@@ -1,7 +1,5 @@
 """Settings of `distlog serve`, for the commands that make a data directory."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Collection, Iterator

@@ -3,8 +3,6 @@
 The node becomes a cluster of its own, with all its records.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from random import SystemRandom

@@ -1,7 +1,5 @@
 """Remedies for faults in a data directory: a sentence each, with the command to type, if any."""
 
-from __future__ import annotations
-
 import os
 import shlex
 

@@ -8,8 +8,6 @@ directories have the same bytes, for the offsets that both have. The exit code i
 fault or a difference.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from dataclasses import dataclass, field

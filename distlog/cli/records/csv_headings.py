@@ -3,8 +3,6 @@
 It also recognises rows without data: repeated headings, row counts, and lines of dashes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from enum import Enum, auto

@@ -6,8 +6,6 @@ A file that could well be read in two ways is refused, and the error names the f
 `csv.Sniffer` is no help here: it always guesses, and does not expect titles above a table.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

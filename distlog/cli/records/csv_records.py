@@ -1,7 +1,5 @@
 """Converts the rows of a CSV file to records: JSON objects with the headings as names."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from textwrap import shorten

@@ -1,7 +1,5 @@
 """Splits the lines of a CSV file into rows and values, once its separator is known."""
 
-from __future__ import annotations
-
 import csv
 import re
 from typing import NamedTuple

@@ -7,8 +7,6 @@ A field that has had no value has the type null, which Iceberg refuses.  Files o
 They cannot omit the items of an empty list, so they guess that these are texts.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 

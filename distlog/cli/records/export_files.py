@@ -13,8 +13,6 @@ killed or stalled export may still arrive.  That is safe without any clock:
   with the same offsets and the same name, so a late upload adds no records.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Continues an export that 0.4.0 began, if its columns keep their meaning."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Recognises inputs whose lines are no records: binary files, and JSON over several lines."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -6,8 +6,6 @@ The exit code is 0 if the key has a value, 3 if it has none or was deleted, 1 af
 for wrong arguments.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

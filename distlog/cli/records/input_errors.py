@@ -1,7 +1,5 @@
 """The error for an input that `distlog produce` cannot turn into records."""
 
-from __future__ import annotations
-
 from distlog.errors import InvalidRequest
 
 

@@ -6,8 +6,6 @@ A reader takes whole lines in order, and yields the records that are complete.  
 it raises InvalidInput, after it has yielded the earlier records.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -5,8 +5,6 @@ A record is a line without its newline.  All other bytes belong to the record, u
 With a conversion, the input also goes through `unpacking`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable

@@ -5,8 +5,6 @@ type holds all such times.  Nanoseconds wrap around outside the years 1677 to 22
 cut digits.  So each such column is read in microseconds, unless it has finer digits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import BinaryIO
 

@@ -4,8 +4,6 @@ Nobody can take wrong records out of a topic again, and gzip has its checksum at
 input is unpacked twice, the first time only to check it.  A pipe is copied to a file for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

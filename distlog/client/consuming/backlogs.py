@@ -4,8 +4,6 @@ One call describes all of a topic's partitions on a shard.  A wrong or missing e
 time: the reader may drop a batch, and fetch it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

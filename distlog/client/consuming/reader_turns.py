@@ -3,8 +3,6 @@
 The cost of one result hardly depends on the number of partitions, which may be 10,000.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

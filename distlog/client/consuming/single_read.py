@@ -1,7 +1,5 @@
 """Reads the record at one offset, and tells an open transaction from a silent node."""
 
-from __future__ import annotations
-
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import read_partition

@@ -3,8 +3,6 @@
 Producers choose the times, so a record of the range may lie behind one that is too new for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Finds the offset for a time in one partition."""
 
-from __future__ import annotations
-
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import read_partition

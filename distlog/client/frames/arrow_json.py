@@ -4,8 +4,6 @@ The result is exactly the rows that `json_values` and `conversion` would give.  
 any value of a run differently, this path declines the whole run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 

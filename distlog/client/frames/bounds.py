@@ -1,7 +1,5 @@
 """The offsets and times that a scan covers, from its arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, TypeGuard

@@ -1,7 +1,5 @@
 """The work of `Client.scan` and `Client.write_frame`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import aclosing

@@ -5,8 +5,6 @@ Headers, the settings of an export and `schema=` spell a type by Arrow's name fo
 ["map", TYPE] if its keys are texts.  "json" is any JSON value, which a scan returns as text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Mapping

@@ -4,8 +4,6 @@ NumPy finds where the keys, values and headers of a large batch lie, and Arrow c
 Small and unusual batches are decoded by `decode_from`, which also reports malformed records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 This is the only place where a value changes its type or its unit.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

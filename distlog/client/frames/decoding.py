@@ -5,8 +5,6 @@ run is split, and Python converts the smallest runs record by record.  Python al
 types that Arrow does not read from JSON, and the values of registered schemas.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property

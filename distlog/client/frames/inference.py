@@ -5,8 +5,6 @@ fields.  For values without a stated type, a field gets the most common type.  A
 spoils only its own row.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence

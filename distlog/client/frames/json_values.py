@@ -1,7 +1,5 @@
 """Reads JSON as typed values, with the types that `write_frame` has stated in a header."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

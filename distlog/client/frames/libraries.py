@@ -4,8 +4,6 @@ Each library converts its frame to Arrow by itself, and silently changes some va
 The Arrow data does not show these changes, so the checks here look at the original frame.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Iterator

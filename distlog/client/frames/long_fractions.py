@@ -8,8 +8,6 @@ Large amounts are also checked if they have fewer digits, because a float would 
 Checking all numbers of 16 or 17 digits would send nearly every column of floats down the slow path.
 """
 
-from __future__ import annotations
-
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from typing import Any
 

@@ -7,8 +7,6 @@
     evolved     like `common`, for the versions of a registered schema
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """The columns of a Protobuf message, and messages as typed values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Reads ranges of offsets as tables of raw records, partition by partition, and filters them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing

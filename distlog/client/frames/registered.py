@@ -5,8 +5,6 @@ Protobuf state their types.  A value with a JSON Schema is plain JSON after the 
 types are inferred as for other JSON.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress

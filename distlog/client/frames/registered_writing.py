@@ -1,7 +1,5 @@
 """Encodes the rows of a frame with a registered schema, and checks that a scan restores them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from typing import Any

@@ -11,8 +11,6 @@ header states.  `conversion` then needs no schema, so it cannot apply another re
     Unreadable                                              a value that contradicts its own type
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -8,8 +8,6 @@ A scan's own columns, such as `_key`, keep their meaning.  So writing the rows o
 same records again.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

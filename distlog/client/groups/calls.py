@@ -1,7 +1,5 @@
 """The calls for consumer groups.  Each call goes to the leader, and is safe to retry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from distlog.api.log.v1 import log_pb2

@@ -7,8 +7,6 @@ A producer's `flush` and `close` return after the callbacks of its records, unle
 stuck.  Other calls wait only briefly, because the queued callbacks may belong to other threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import logging

@@ -1,7 +1,5 @@
 """Ends the background work of a consumer, a worker or a table that the program has dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from weakref import WeakMethod, finalize
 

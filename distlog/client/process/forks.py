@@ -16,8 +16,6 @@ gRPC's fork support starts threads in the child that later crash the process
 (`Check failed: next_worker->state == KICKED`).  So that support is switched off before gRPC starts.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

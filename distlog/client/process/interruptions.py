@@ -4,8 +4,6 @@ Both keep the last uncaught exception in `sys.last_value`, and with it the frame
 A cancelled task keeps its frames in the same way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -3,8 +3,6 @@
 The client cannot talk to the cluster during a stall, so that time is no outage.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -8,8 +8,6 @@ freezegun also stops the timers of asyncio.
 This module imports none of these libraries: a library that is not loaded has patched nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

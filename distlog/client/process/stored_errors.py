@@ -7,8 +7,6 @@ Programs compare errors by identity, as in `error is producer.failure`.  So a st
 one copy at a time, which lives as long as the program refers to it.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 from weakref import WeakKeyDictionary, ref

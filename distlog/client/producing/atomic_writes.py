@@ -3,8 +3,6 @@
 The call becomes one command of one shard.  So all its topics must be wholly on that shard.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple

@@ -10,8 +10,6 @@ A partition takes its sequences along when it moves.  So a request that is in do
 the same identity and sequence.  Any other request is refused, and its caller asks the new owner.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -7,8 +7,6 @@ Only the first call of a line waits for the producer.  If all did, each acknowle
 wake every call of a large `gather`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict, defaultdict

@@ -9,8 +9,6 @@ A move carries the epochs that its source knows at the seal.  So the fence holds
 owner, if the shard that has admitted the new epoch still serves the partition afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -6,8 +6,6 @@ slow link, waiting would add half a round trip to the usual record
 the node answers nothing of a message before its last byte has come.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 

@@ -7,8 +7,6 @@ Records without a key go to the partitions in short turns, so that a few jobs al
 all workers.  Each producer starts at another partition.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ A record with a key goes to the key's new partition.  A record without a key sta
 partition is gone.  A record whose partition the program has named always stays.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence

@@ -4,8 +4,6 @@
 Celery, keeps the request instead, so that its next attempt has the same producer id and sequence.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.client.producing.identities import Delivery, IdentityPool

@@ -4,8 +4,6 @@ Each shard has rounds, identities and a stream of its own (`SingleRecords`).  So
 down holds up only the records for its partitions, and records without a key go to other shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -14,8 +14,6 @@ record.
 If a node refuses a block because one record may be invalid, the client sends each record by itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

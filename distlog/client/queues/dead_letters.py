@@ -1,7 +1,5 @@
 """Creates the topic for the dead letters of a queue, when a worker finds it missing."""
 
-from __future__ import annotations
-
 import contextlib
 
 from distlog.api.log.v1 import log_pb2

@@ -5,8 +5,6 @@ looks at the stacks of the threads: each call has a copy of its handler's contex
 later Python changes the private parts of `ThreadPoolExecutor`, the search finds nothing.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextvars
 import gc

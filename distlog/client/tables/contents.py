@@ -6,8 +6,6 @@ order, so then the times of their last records decide.  The result does not depe
 which the partitions are read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from distlog.client.values import Record

@@ -11,8 +11,6 @@ compaction may have removed a tombstone that the table has not read.  Lookups se
 until the new load is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """One load of a table: reads all partitions of a topic from their starts, and then follows them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace

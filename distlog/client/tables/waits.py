@@ -3,8 +3,6 @@
 If a wait takes long, it looks for an open transaction that holds the table back, and names it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A node confirms every few seconds that nothing has changed.  Anything else ends 
 an error or silence.  The table's next round then finds out what has happened.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """The members that advertise each address, and the rules for trusting an address.  No I/O."""
 
-from __future__ import annotations
-
 import copy
 from collections import Counter
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ names.  Any other status comes from the transport.  A read then becomes Unreacha
 becomes OutcomeUnknown, or Unreachable if there was no connection to send it on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -7,8 +7,6 @@
 All channels report a failed call as AioRpcError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 

@@ -5,8 +5,6 @@ gRPC to HTTP/2: a prefix for each message, and a status in the trailers.  The pr
 https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.  Compression is absent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii

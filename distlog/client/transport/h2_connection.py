@@ -7,8 +7,6 @@ A stream begins only after the node's first SETTINGS.  So a stream without an id
 even if TLS 1.3 reports a refused certificate after the handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

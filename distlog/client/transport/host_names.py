@@ -4,8 +4,6 @@ A program changes its channel when it forks, so both channels must accept the sa
 OpenSSL refuses final dots, some wildcards, and addresses that are given as DNS names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import IPv6Address
 from typing import Any

@@ -14,8 +14,6 @@ Bytes can also move unseen: a tunnel takes a whole request at once, and some ker
 counters.  The first attempt then times out, and the next connection *assumes* that they move.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The name by which a client knows a member of its cluster."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

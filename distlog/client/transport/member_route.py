@@ -13,8 +13,6 @@ route's `Relay`:
     any state --- the entry fails, the address is proven, or a search chooses anew --> no relay
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

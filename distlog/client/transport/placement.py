@@ -8,8 +8,6 @@ partition may be gone for good.
 In a cluster without shards, no read or write asks for a placement.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence

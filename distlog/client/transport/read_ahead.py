@@ -16,8 +16,6 @@ readers wait, it also becomes free after TURN_S, so that no partition starves.
 A consumer with at most SLOT_COUNT_MIN partitions never waits, and never drops a batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Repeats a call until its deadline: at the leader, or as a read at any node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

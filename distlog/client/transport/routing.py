@@ -18,8 +18,6 @@ Each shard has a routing of its own (`of_shard`).  The client's first routing is
 whichever nodes it was given.  All routings share one NodePool.  `retries` repeats calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

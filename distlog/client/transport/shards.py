@@ -3,8 +3,6 @@
 No I/O.  Any node's response to `GetServers` names the nodes of all shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

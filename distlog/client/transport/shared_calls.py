@@ -4,8 +4,6 @@ A consumer has a reader for each partition.  If thousands of them asked a node t
 the questions would time out behind each other, and the node would seem to be down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Hashable

@@ -1,7 +1,5 @@
 """Timeouts that keep waiting while a slow line explains the delay (see `lines`)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

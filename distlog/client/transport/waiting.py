@@ -4,8 +4,6 @@ Calls retry until their deadline, half a minute by default.
 Without this warning, a program that cannot reach its cluster would seem to hang.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -7,8 +7,6 @@ same entries agree on them.  A node that has just started, or was cut off, may h
 `catch_up` waits until the node has applied all writes acknowledged before the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 

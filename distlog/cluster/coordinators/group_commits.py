@@ -11,8 +11,6 @@ read only 50 records a second.  A full cluster keeps the wait, because faster co
 its allowance before checkpoints give it back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

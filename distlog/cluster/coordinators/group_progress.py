@@ -3,8 +3,6 @@
 Descriptions of groups and metrics show this progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The replicated quotas, as one node has applied them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from distlog.cluster.replica.replica import Replica

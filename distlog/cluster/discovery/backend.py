@@ -1,7 +1,5 @@
 """The names of the discovery backends."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

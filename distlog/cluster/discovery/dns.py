@@ -8,8 +8,6 @@ the view's age grows.  The certificates of the nodes must contain NAME, because 
 change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

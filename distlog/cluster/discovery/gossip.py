@@ -9,8 +9,6 @@ node sees its peers and the nodes that they know, so it sees no node before it b
 Messages may be lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -23,8 +23,6 @@ This module uses no clock, no randomness and no connection.
 docs/change/protocol.md describes the bytes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

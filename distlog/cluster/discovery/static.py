@@ -4,8 +4,6 @@ This backend sends nothing.  It knows only the ids and the peer addresses of the
 never reports a node as failed or left.  The connections show whether a node is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from distlog.base.runtime import Clock

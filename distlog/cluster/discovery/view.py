@@ -1,7 +1,5 @@
 """The values of discovery, and the protocol of all backends."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass

@@ -16,8 +16,6 @@ its files are deleted.  After a failure the next round begins again from the rep
 lost answer or a deposed leader does no harm (docs/decisions/retention.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

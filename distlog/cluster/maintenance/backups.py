@@ -12,8 +12,6 @@ Damage does not end a backup.  The node lists a damaged segment as well as it ca
 of that segment fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -11,8 +11,6 @@ the output.
 A job is plain data and the cleaner only reads files, so it can run in another process.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence

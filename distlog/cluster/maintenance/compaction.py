@@ -12,8 +12,6 @@ leader deletes the output and starts again.  A pass needs room for a second copy
 records, so the leader abandons the pass when any member is short of disk space.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

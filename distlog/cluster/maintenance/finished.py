@@ -7,8 +7,6 @@ Nodes free only sealed segments.  Sealing at every trim would create files for e
 each round, so the leader seals only a large segment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

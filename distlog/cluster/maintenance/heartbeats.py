@@ -18,8 +18,6 @@ A heartbeat is *foreign* if no former leader of this history can have written it
 So no delay, pause or wrong clock causes a report (docs/decisions/retention.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left

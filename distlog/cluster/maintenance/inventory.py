@@ -1,7 +1,5 @@
 """Compares the archived segments with a listing of the object store, to find lost history."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

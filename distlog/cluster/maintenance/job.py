@@ -3,8 +3,6 @@
 A job runs one round at a time, and the replica's tick starts the rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any

@@ -19,8 +19,6 @@ It skips a partition whose trim is in flight until the outcome is known, so trim
 while the cluster cannot commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -14,8 +14,6 @@ shard that has its mark goes on: stopping it would fill its disks, and protect n
 no objects then, and notices no lost ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence

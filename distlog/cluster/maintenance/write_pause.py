@@ -4,8 +4,6 @@ Commands are admitted as usual, and wait in the proposal queue.  backup/shared_i
 caller's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

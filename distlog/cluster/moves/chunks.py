@@ -3,8 +3,6 @@
 Each pull says where the copy ends, so the source remembers no progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """On the target's leader: pulls chunks from the source, and proposes their commands."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from distlog.base.backoff import Backoff

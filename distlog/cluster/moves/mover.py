@@ -10,8 +10,6 @@ The operator sees the first two columns as "quiescing", and can prolong both wit
 Only the work of a healthy source, with a healthy target, prolongs a wait beyond 10 s.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """On the leaders of source and target: answers the controller's questions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple, Protocol
 

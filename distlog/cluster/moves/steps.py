@@ -1,7 +1,5 @@
 """Waits for a step of a move, and says why a step has failed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

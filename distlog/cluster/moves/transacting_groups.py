@@ -4,8 +4,6 @@ Such a transaction works only on shard 0, so the plan of a move names the groups
 Only the leader remembers them, in memory.  The plan therefore says since when it has watched.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator
 

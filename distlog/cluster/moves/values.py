@@ -1,7 +1,5 @@
 """The requests, plans and reports of moves, as the servers see them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from distlog.state.shards.records import Move, MovePhase

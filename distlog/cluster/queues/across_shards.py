@@ -3,8 +3,6 @@
 A call that needs a shard which does not answer raises ShardUnavailable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence

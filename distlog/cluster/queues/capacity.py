@@ -8,8 +8,6 @@ is the weight of its lines (key_lines.py).  Blocked jobs have rows, so the limit
 stop the very jobs that they wait for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

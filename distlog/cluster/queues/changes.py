@@ -7,8 +7,6 @@ A change also waits for trims of finished records, so that no cursor begins befo
 partition.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The callers check permissions, and set timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Any

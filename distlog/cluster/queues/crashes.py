@@ -21,8 +21,6 @@ A member of several shards is never known to have only one lock.  It tells each 
 lost records of the other shards, so that trials stay apart.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

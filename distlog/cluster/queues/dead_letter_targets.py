@@ -5,8 +5,6 @@ If the dead-letter topic has no partition there, shard 0 adds one, unless that w
 user's topic (state/metadata/dead_letter_gaps.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -7,8 +7,6 @@ The cache is one file that is written as a ring.  The file has no name, so it en
 No failure of the file is an error: the caller then reads from the object store.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence

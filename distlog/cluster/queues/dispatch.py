@@ -3,8 +3,6 @@
 This module reads no clock: all times are arguments.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, deque
 from collections.abc import Callable, Iterable

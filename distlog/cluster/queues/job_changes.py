@@ -7,8 +7,6 @@ the proposals, so no take comes between them.  After that, `Dispatcher.settling`
 The callers check permissions, and set timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -11,8 +11,6 @@ A replicated pause would need a higher cluster level for every move, and would s
 an outage of the controller.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Hashable
 

@@ -5,8 +5,6 @@ is in the order of topics, partitions and offsets.  The leader keeps nothing bet
 job whose rank changes meanwhile can be missed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq

@@ -16,8 +16,6 @@ Invariants, which the dispatcher keeps
 - No limit stops a head.
 """
 
-from __future__ import annotations
-
 import struct
 
 OFFSET = struct.Struct("<Q")

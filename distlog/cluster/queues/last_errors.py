@@ -3,8 +3,6 @@
 The list of jobs shows these errors.  A dead letter that was refused at first gets its reason here.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from distlog.cluster.queues.dispatch import Dispatcher

@@ -6,8 +6,6 @@ Invariants
 - A mirror changes no queue that has had a worker here, and no position in an ordinary topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

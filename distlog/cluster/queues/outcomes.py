@@ -1,7 +1,5 @@
 """Ends locks, and decides what becomes of their records.  settling.py proposes the result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

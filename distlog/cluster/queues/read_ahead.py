@@ -5,8 +5,6 @@ reads began only at the due time, the jobs would wait for each other.  Reading a
 take reads whatever is missing, and reports the errors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable

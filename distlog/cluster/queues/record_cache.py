@@ -9,8 +9,6 @@ heads can lie far apart.
 An archived batch with more jobs than its picks goes to the disk (disk_cache.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict

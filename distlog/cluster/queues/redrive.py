@@ -11,8 +11,6 @@ A dead letter is on the shard of its job.  Shard 0's leader has that shard take 
 the caller's rights for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field

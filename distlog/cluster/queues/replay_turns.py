@@ -6,8 +6,6 @@ partitions with a *turn* download fresh records.  A turn lasts until its partiti
 all that was downloaded for it, so a slow worker causes no more downloads than a fast one.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """The leader's memory of queues in one term: their members, their dispatchers, and the time."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 Only the earliest few rows have an entry in memory.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

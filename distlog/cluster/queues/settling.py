@@ -1,7 +1,5 @@
 """Proposes the outcomes of a queue's records, and writes their dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

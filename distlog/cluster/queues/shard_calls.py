@@ -1,7 +1,5 @@
 """Lets shard 0's leader ask several shards at once about their parts of a queue."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator, Mapping

@@ -8,8 +8,6 @@ Invariant: a queue skips no record that is acknowledged after its start.  So no 
 its own present end: a metadata record may arrive late.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from functools import partial

@@ -1,7 +1,5 @@
 """Serves a member's request for records: waits for work, reads the records, and locks them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence

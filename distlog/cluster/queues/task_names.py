@@ -3,8 +3,6 @@
 celery/envelope.py writes these records.  A node does not import it, because it needs Celery.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -6,8 +6,6 @@ have a due retry among them, so a long series of retries earns the new jobs an e
 Only retries with a delay count.  Kafka's clients expect a released record before all later ones.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 # The number of jobs in a turn.

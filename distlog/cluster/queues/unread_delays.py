@@ -8,8 +8,6 @@ A record is *unread* if it is beyond the cursor, or has a new row.  The cursor p
 when a later job is settled or cancelled first.
 """
 
-from __future__ import annotations
-
 import contextlib
 from array import array
 from bisect import bisect_left, bisect_right

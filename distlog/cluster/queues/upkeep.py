@@ -1,7 +1,5 @@
 """The leader's periodic work on queues: it sweeps, folds, reads ahead, and looks for changes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from itertools import islice

@@ -6,8 +6,6 @@ So a job costs the same however many partitions are idle, and however many membe
     a take ends while a partition is still ready      -> pass_on          -> the next one wakes
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence

@@ -11,8 +11,6 @@ All times here are on the library's clock, which counts a stall of this process 
 `RaftSettings.step_time_max_s` at most.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from random import Random

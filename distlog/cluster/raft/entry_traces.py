@@ -11,8 +11,6 @@ The others link to the first proposal's span, which shows the shared work.  This
 of an entry, however many proposals it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field

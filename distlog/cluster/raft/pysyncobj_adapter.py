@@ -37,8 +37,6 @@ Private names change without notice, so this module accepts only the pinned sour
 (`check_library`).  The contract tests verify each hook against that source.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import sys

@@ -15,8 +15,6 @@ Deliberately absent: rules for snapshots, which the library never sends (distlog
 copies files instead).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field

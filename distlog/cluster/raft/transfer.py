@@ -15,8 +15,6 @@ A leader with a slow journal does not wait for its own sync, so the appends in f
 an unknown outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Limits the running downloads of one kind of reader, and wakes the others in turn."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable

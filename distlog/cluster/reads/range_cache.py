@@ -6,8 +6,6 @@ Only the last state can be evicted.  Otherwise many readers would evict each oth
 they have read them, and download them again for ever.  So a caller must limit `pinned_size`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict

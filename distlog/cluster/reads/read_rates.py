@@ -4,8 +4,6 @@ Reads do not say whose they are.  So a read continues a *run* if it begins withi
 the run's last read has returned, or right after them.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from typing import NamedTuple

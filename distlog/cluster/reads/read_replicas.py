@@ -4,8 +4,6 @@ The list is only a hint.  A follower checks for itself that it is up to date bef
 (server/kafka/steps/follower_reads.py).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs the blocking steps of reads, for as long as the node keeps the state that they read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -18,8 +18,6 @@ No row of a batch table is used before a checksum has tied it to the replicated 
 table is checked whole at its first read, and a large one page by page (storage/page_checksums.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

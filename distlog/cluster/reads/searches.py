@@ -4,8 +4,6 @@ Each search fixes the list of these parts at its start, because compaction or a 
 records from one part to another while the search waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial

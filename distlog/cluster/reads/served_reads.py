@@ -3,8 +3,6 @@
 Records and bytes are counted in whole batches, as they are read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.storage.stored_batch import StoredBatch

@@ -1,7 +1,5 @@
 """Finds the aborted ranges for a read, including the ranges that were spilled to the log."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from distlog.cluster.reads.read_worker import ReadWorker

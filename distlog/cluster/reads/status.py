@@ -4,8 +4,6 @@
 immutable snapshots, each taken in one step of the event loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -3,8 +3,6 @@
 A store that stalls then delays nothing else.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Readers that wait at the end of a log.  They cost nothing until the log grows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any

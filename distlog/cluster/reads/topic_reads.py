@@ -9,8 +9,6 @@ Readers see no records of open or aborted transactions, unless they ask for `unc
 Without `uncommitted`, a log ends at its stable offset.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Aborted transactions, compaction and mirrors leave gaps, so a lag does not prove
 waits.  Monitoring asks about the same offsets again and again, so the answers are cached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 

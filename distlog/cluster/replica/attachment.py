@@ -3,8 +3,6 @@
 A node starts without a replica, and replaces its replica when it installs a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from distlog.base.tasks import Tasks, log_failure

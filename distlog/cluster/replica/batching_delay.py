@@ -7,8 +7,6 @@ active callers.  A lone caller is never delayed, and nothing waits longer
 (docs/decisions/speed.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

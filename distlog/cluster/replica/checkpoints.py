@@ -13,8 +13,6 @@ Each member's next checkpoint then frees the older files
 that checkpoints give its allowance back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -8,8 +8,6 @@ A higher level follows once every member of every shard has reported it.  The co
 that, and data shards follow (cluster/shards/fetcher.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from distlog.base.levels import BASE_LEVEL

@@ -9,8 +9,6 @@ The watch itself needs no disk.  It counts times in ticks, so a paused process d
 pause for a slow disk.  docs/decisions/raft.md has the reasons.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection
 

@@ -3,8 +3,6 @@
 A member that connects and drops again and again looks healthy at most moments.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ The number of its connections does not tell: a follower that has lost only its l
 still reaches a majority.  Nor can the node tell a cut link from a cluster that has no leader.
 """
 
-from __future__ import annotations
-
 import logging
 
 from distlog.cluster.raft.voter import Raft

@@ -20,8 +20,6 @@ A clock is stored as its *origin*: the time that the clock showed, in millisecon
 monotonic clock was zero.  The origin of a clock that runs evenly is constant.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

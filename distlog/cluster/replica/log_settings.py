@@ -1,7 +1,5 @@
 """The settings of a replicated log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from distlog.state.settings import TopicDefaults

@@ -5,8 +5,6 @@ deciding by the users and rules that it has.
 A node without a leader is not stale: it may be the last one that can serve reads.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 

@@ -6,8 +6,6 @@ blocked the loop, or that the process did not run.  The threshold for a stall is
 clients to notice, but far below an election timeout.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 

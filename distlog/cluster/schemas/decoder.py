@@ -4,8 +4,6 @@ A schema is registered before its records are written, and both go through one j
 So a node that has a record also has the record's schema.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs schema jobs outside the event loop, one at a time, and limits the jobs that wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -3,8 +3,6 @@
 This module imports little, because the child process imports it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Judges new schemas on the leader, and proposes the changes of the registry."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice

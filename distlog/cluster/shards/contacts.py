@@ -1,7 +1,5 @@
 """On the controller's leader: remembers the polls of the data shards, and waits for them."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import NamedTuple

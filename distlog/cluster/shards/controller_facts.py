@@ -3,8 +3,6 @@
 Kafka's tools ask any node for these facts, so a node of a data shard asks the controller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

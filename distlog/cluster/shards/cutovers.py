@@ -8,8 +8,6 @@ So a stuck move does not block the other partitions of a stream, and clients soo
 that explains the wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -17,8 +17,6 @@ A trim and a commit take constant time, however many groups there are.  Only the
 is never later.  Mirror topics have no losses, because their groups read at the source.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

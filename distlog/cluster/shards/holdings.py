@@ -1,7 +1,5 @@
 """Describes the logs that a Raft group has, served or parked, for `distlog shard replace`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -12,8 +12,6 @@ the channel CALLS.  A decoder ignores further fields, so later versions may appe
 The calling node also relays gRPC calls on the channel PIPES (cluster/pipes.py).
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

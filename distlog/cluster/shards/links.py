@@ -10,8 +10,6 @@ replaced.
 A node of a cluster without shards has no link and no timer here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence

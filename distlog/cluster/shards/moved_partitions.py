@@ -8,8 +8,6 @@
 Nothing here changes state.  state/moves/repair.py applies the result.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 

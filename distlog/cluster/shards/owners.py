@@ -1,7 +1,5 @@
 """Asks the leaders of other shards about their partitions, with one call for each shard."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

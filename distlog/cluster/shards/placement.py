@@ -3,8 +3,6 @@
 A *placement* is the text "all", or the numbers of shards with commas between them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -9,8 +9,6 @@ shard replace` may be interrupted and repeated at any time.
 On the leader of any shard, it also finds out whether that group itself was replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

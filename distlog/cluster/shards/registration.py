@@ -4,8 +4,6 @@ A data shard sends these calls, and only to the addresses that it has for shard 
 shard 0 that runs elsewhere, as in a drill, cannot take the shards over.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from contextlib import suppress

@@ -4,8 +4,6 @@ Every node of the shard reports each change of its leader at once.  So a caller 
 leader as soon as it is elected, also if the old one is frozen and its connection stays open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 

@@ -4,8 +4,6 @@ The copy may exceed a call, so it travels in pages, ahead of the group's registr
 Each reply says how many bytes the controller has, so a repeated upload sends no page twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from dataclasses import dataclass, field

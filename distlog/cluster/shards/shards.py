@@ -1,7 +1,5 @@
 """The shards as the rest of a node sees them: `ReplicatedLog.shards`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from distlog.base.runtime import Clock

@@ -6,8 +6,6 @@
 A copy may be out of date.  So only shard 0 gives a producer a final error.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Sequence

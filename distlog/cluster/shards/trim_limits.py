@@ -4,8 +4,6 @@ Only shard 0 knows the consumer groups, and it learns of new queues first.  So a
 only records that were finished before it asked, and nothing while shard 0 does not answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.base.shard_roles import CONTROLLER

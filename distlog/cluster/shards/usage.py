@@ -1,7 +1,5 @@
 """The free space and the rate of writes of a shard, as its leader measures them."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Each of them repeats its registration request every second (registration.py).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from distlog.base.runtime import Clock

@@ -10,8 +10,6 @@ Otherwise the leader requests another transfer.  Any connected peer can be the s
 come before the leader.  After a failure the node tries the next peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """The FILES channel of one node: it serves snapshots to peers, and fetches them for this node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -14,8 +14,6 @@ Earlier entries are in the checkpoint, and later entries follow an entry that wa
 Term and vote stay, because this node must never vote twice in a term (docs/decisions/recovery.md).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing

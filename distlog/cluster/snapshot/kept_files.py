@@ -4,8 +4,6 @@ A copy can take days.  Retention, compaction and tiering would remove its segmen
 Only the checkpoint's own segments stay, so a copy costs at most their size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

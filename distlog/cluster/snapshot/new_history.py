@@ -20,8 +20,6 @@ Every later member copies that checkpoint, so the changes need no cluster level.
 docs/operate/lost-history.md says what each client sees.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.base.disk import Disk

@@ -14,8 +14,6 @@ command can be repeated.
 A full node leaves no space beside its reserve, so these commands use the space of the reserve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace

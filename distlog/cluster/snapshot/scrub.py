@@ -13,8 +13,6 @@ Until the repair, reads of a damaged batch raise DATA_LOSS, and the batches arou
 All reads of a segment that is set aside are refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

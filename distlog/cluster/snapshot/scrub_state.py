@@ -1,7 +1,5 @@
 """The file `scrub.json`, with which a scrub continues after a restart."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

@@ -6,8 +6,6 @@ of each peer's checkpoint (kept_files.py).  A worker reads the files, and a rate
 transfer down, so that clients come first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, deque

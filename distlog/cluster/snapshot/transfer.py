@@ -8,8 +8,6 @@ else, and fails at its end.  Staged segments stay (storage/incoming.py).  The ne
 with another checkpoint from another peer, lists and copies only the missing data.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import contextmanager

@@ -25,8 +25,6 @@ and zeros as soon as the header is there, and the checksum when the frame is com
 limits bound the bytes that the decoder keeps.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from enum import Enum, auto

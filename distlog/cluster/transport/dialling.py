@@ -6,8 +6,6 @@ with many dead addresses.  So one *overdue* dial goes on beside the next dials, 
 connection wins.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

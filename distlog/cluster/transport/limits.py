@@ -1,7 +1,5 @@
 """The channels between peers, and the limits on a peer before and after its handshake."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 

@@ -7,8 +7,6 @@ minute, whatever its source port, and warnings of one kind once a second.  Some 
 another.  A transient problem is logged only if it lasts.
 """
 
-from __future__ import annotations
-
 import logging
 
 from distlog.base.runtime import Clock

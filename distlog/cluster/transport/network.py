@@ -6,8 +6,6 @@ handles the bytes, and `Pairing` chooses between two connections.  A `Stream` is
 its asyncio transport.  The stream gathers the frames of one step of the event loop in one write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -18,8 +18,6 @@ after a message of a newer connection.  The greeting of a dead process can win o
 its successor.  But nobody then answers on that connection, and both sides dial again.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from distlog.cluster.transport.handshake import Greeting

@@ -4,8 +4,6 @@ Each `parse_*` takes the text of a flag or variable, or a value of a TOML file.
 It raises ValueError, which names the accepted values.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

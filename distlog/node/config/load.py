@@ -1,7 +1,5 @@
 """Reads the configuration.  Flags take precedence over variables, the file, and the defaults."""
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import re

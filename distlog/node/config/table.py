@@ -1,7 +1,5 @@
 """The table: every setting of a node, once, with its kind, default, limits and help."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass

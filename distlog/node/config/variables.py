@@ -4,8 +4,6 @@ A node often shares its environment with other programs.  Their variables for gR
 change the node's behaviour, or stop it, so the node hides them from its libraries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, MutableMapping
 from fnmatch import fnmatchcase
 

@@ -3,8 +3,6 @@
 This is the node of `distlog serve`, without ports, signal handlers and log configuration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

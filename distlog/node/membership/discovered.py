@@ -5,8 +5,6 @@ The backend needs this node's addresses, which are known only once `KnownPeers` 
 `NodeDiscovery` get this object, and `NodeDiscovery.start` gives it the backend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from distlog.cluster.discovery.view import DiscoveredNode, Discovery, Liveness

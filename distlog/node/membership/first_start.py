@@ -5,8 +5,6 @@ nothing if the other members are down, or cannot reach it.  Nobody dials a remov
 directory shows that `distlog cluster rejoin` has prepared it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

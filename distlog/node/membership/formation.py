@@ -16,8 +16,6 @@ help elect a leader that lacks entries it had acknowledged, not even together wi
 never met it.  A removed identity is refused forever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 

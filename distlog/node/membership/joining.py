@@ -16,8 +16,6 @@ The handshake decides which nodes belong together (node/membership/formation.py)
 This module only decides whom to contact, and for how long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -8,8 +8,6 @@ the leader may still commit the entry later.  So the node repeats a request with
 If the node hears no leader, it asks any member, because nobody connects to a removed node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Calls of a joining node to the members of the cluster."""
 
-from __future__ import annotations
-
 import grpc
 import grpc.aio
 

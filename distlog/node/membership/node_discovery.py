@@ -7,8 +7,6 @@ The view never makes a node a member, and never removes one.
 It only says where to look, and the handshake decides.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

@@ -7,8 +7,6 @@ also repeats the groups that have a series, so that an alert ends soon, however 
 These series have their own choice of groups: the smallest lag can be a dead consumer's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

@@ -4,8 +4,6 @@ Abandoned groups have the greatest lags, so the lag alone would hide the groups 
 members alone would hide a group whose only consumer has crashed.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from typing import NamedTuple

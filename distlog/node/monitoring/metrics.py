@@ -6,8 +6,6 @@ Units are seconds, bytes and counts.  A metric has no sample if its part of the 
 For example, only the leader knows the lag of followers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The monitoring port of a node: its registry of metrics, and its pages."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Other callers still get each page, without the names.  A refusal would look like a dead node.
 """
 
-from __future__ import annotations
-
 import logging
 
 from distlog.base.runtime import Clock

@@ -4,8 +4,6 @@ Shard 0 has the committed offsets, and a scrape cannot wait for it.  So each scr
 shard's leader starts a fetch, and reports the result of the fetch before.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ The greatest timestamp of such a batch is the time of all its records.  The firs
 deltas stay as the producer wrote them, so nothing is unpacked, and readers must ignore both.
 """
 
-from __future__ import annotations
-
 import struct
 
 from distlog.records.block import crc32c

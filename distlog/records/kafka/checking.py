@@ -5,8 +5,6 @@ A batch that consumers cannot read would stop every consumer of its partition.
 The checksum does not prevent that: a faulty client computes it over its own faulty bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A batch without records would do the same in theory.  But librdkafka reports an 
 responses with only such batches, and other clients stop reading.
 """
 
-from __future__ import annotations
-
 from distlog.records.block import crc32c
 from distlog.records.kafka.encoding import encode_record
 from distlog.records.kafka.header import (

@@ -3,8 +3,6 @@
 They get Kafka batches as these were produced, and all other records converted to a Kafka batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import starmap

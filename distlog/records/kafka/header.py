@@ -8,8 +8,6 @@
 The checksum does not cover the first three fields, so a node can rewrite them for its readers.
 """
 
-from __future__ import annotations
-
 import struct
 
 HEADER = struct.Struct(">qiibIhiqqqhii")

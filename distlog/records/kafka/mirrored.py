@@ -3,8 +3,6 @@
 They have the form of a clean log's batches (sparse.py), so every reader handles them already.
 """
 
-from __future__ import annotations
-
 from distlog.records.block import Block
 from distlog.records.kafka.checking import check_batch
 from distlog.records.kafka.control import control_batch

@@ -10,8 +10,6 @@ This module defines a well-formed record, and explains errors.
 `columns` reads many records faster, and leaves malformed ones to this module.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from distlog.records.kafka.refusals import BatchMalformed

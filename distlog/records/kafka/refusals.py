@@ -3,8 +3,6 @@
 Each has the Kafka error code that makes clients react correctly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple

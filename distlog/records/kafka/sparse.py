@@ -5,8 +5,6 @@ offsets without a break.  If the gap came after the records, KafkaJS and Sarama 
 from an offset inside it, and librdkafka's position would stay short of the end.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate

@@ -5,8 +5,6 @@ blocks that depend on each other, and librdkafka gives up above 100 MB.  So the 
 be a single complete frame of the common kind.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 

@@ -4,8 +4,6 @@ Five bytes can announce 20 million nulls, and a deep value of a recursive type o
 of fastavro's C code.  Most schemas allow neither, so their payloads are not scanned.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -17,8 +17,6 @@ fastavro's choice, the first branch of the same short name, would not do.  It co
 `orders.Created` with `payments.Created`, so a schema with both could never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any

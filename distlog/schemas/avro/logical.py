@@ -4,8 +4,6 @@ fastavro's own readers fail on a whole record for one time beyond Python's range
 its precision, and read a negative time of day as a positive one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_PREC, Context, Decimal

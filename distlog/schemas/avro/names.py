@@ -3,8 +3,6 @@
 Spellings that mean the same become equal, so the result is also the input of the fingerprint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -9,8 +9,6 @@ Avro's JSON encoding does, would change the output of every program.  Of two rec
 types that take a value equally well, both are named, so a reader need not know their order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import count

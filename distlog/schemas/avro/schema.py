@@ -1,7 +1,5 @@
 """A parsed Avro schema, which reads and writes payloads."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from io import BytesIO
 from typing import Any

@@ -1,7 +1,5 @@
 """The branches of the unions of one schema, in the form in which reading and writing need them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, NamedTuple
 

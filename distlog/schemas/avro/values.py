@@ -8,8 +8,6 @@ adding defaults, or by rounding.  A tie goes to the first branch, because progra
 `{"Name": value}` does not always name a branch, since it can also be a map with one key.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import reprlib

@@ -7,8 +7,6 @@ cases, by the branches of unions and by type.  In each case, every keyword of th
 from the writer's keywords.  A keyword without a rule of its own follows only from the same keyword.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A subschema together with its draft and the base of its `$ref`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

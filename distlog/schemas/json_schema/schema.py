@@ -1,7 +1,5 @@
 """A parsed JSON Schema, which reads and writes payloads."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

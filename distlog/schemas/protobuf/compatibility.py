@@ -5,8 +5,6 @@ registry, the package and all messages must also stay, because a record may hold
 readers find that message by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any

@@ -3,8 +3,6 @@
 Also supplies the files that clients import without a reference.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

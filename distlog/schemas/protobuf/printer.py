@@ -4,8 +4,6 @@ The order of nested messages matters, because records name their message by its 
 a map and the message of a group are nested messages, too, and get their place from their field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

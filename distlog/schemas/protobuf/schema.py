@@ -1,7 +1,5 @@
 """A parsed .proto file, which reads and writes payloads."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections import Counter

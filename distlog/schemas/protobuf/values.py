@@ -4,8 +4,6 @@
 characters that are not base64, makes "1e999" infinite, and prints invalid UTF-8 as Python's `repr`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping

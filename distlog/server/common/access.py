@@ -5,8 +5,6 @@ caller out of further changes is nearly always a mistake, so the node refuses it
 insists.  The replicated state has no such check, because it does not know the caller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.cluster.coordinators.access import ReplicatedPolicy

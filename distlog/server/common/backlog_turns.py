@@ -8,8 +8,6 @@ A gRPC tail takes a turn for one read.  A Kafka Fetch fills its response in one 
 small batches for it can take seconds.  So the longer the line is, the shorter is its turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ successor has accepted.  So a node confirms that it still leads before it tells 
 that only the leader can know.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator

@@ -5,8 +5,6 @@ their keys.  The leader never adds the topic by its own rights: the letters woul
 whoever may read TOPIC.dead.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Judges whether the followers of a leader could elect its successor."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

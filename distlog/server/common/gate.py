@@ -14,8 +14,6 @@ any check (`Gate.admits_all`).
 `security/operations.py` lists the rights that each operation needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager

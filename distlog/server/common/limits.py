@@ -1,7 +1,5 @@
 """The limits of the gRPC server, in one table."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 MIB = 1 << 20

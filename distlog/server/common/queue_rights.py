@@ -4,8 +4,6 @@ A dead letter has data of its job.  So whoever connects a topic of jobs with a d
 from either side, must be allowed to read the first and to write to the second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from distlog.cluster.queues.queue_admin import QueueAdmin

@@ -10,8 +10,6 @@ Without any quota nothing is metered, and callers only test `Meters.is_on`.
 docs/operate/quotas.md describes quotas for operators.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

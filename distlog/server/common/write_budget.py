@@ -10,8 +10,6 @@ Small messages have a budget of their own, which large ones cannot use.
     connection --ask--> BudgetShare --granted--> read, propose --answered--> release
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 # Messages up to this size are small.

@@ -1,7 +1,5 @@
 """Facts about the process of a node, for the Status call."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol

@@ -5,8 +5,6 @@
 While everybody may do everything and there are no quotas, most calls skip all this.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The node's side of bundles: splits a client's messages, and joins the responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from distlog.api.bundles import BUNDLE_COUNT_MAX, LARGE_BUNDLE_SIZE_MAX, Bundle

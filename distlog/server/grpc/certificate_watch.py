@@ -7,8 +7,6 @@ language then connects again, with the certificate that it has by then.
 Channelz omits the intermediate certificates that a client has sent, so its calls report them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -4,8 +4,6 @@ The number of connections comes from gRPC's debugging service (channelz), throug
 is not public.  With a gRPC that lacks it, a node does not warn.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Completes the progress of consumer groups with the ends of other shards' partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from distlog.cluster.coordinators.group_progress import (

@@ -5,8 +5,6 @@ and a group with a quiet topic commits rarely.
 A partition is stalled while a record waits in it and the group's offset there does not change.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A proxy answers the client's pings itself, and may keep a call open long after i
 So only a message on the stream shows that the whole way works.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Makes unary calls with large records wait for memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from typing import Any

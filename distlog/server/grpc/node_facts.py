@@ -1,7 +1,5 @@
 """The facts about a node that the services report, and that its replicated log does not know."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The checks raise the errors of `Access.check`, and InvalidRequest for a malforme
 checks the schemas of its request itself, and leaves out what a list may not show.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 

@@ -21,8 +21,6 @@ sequence until it repeats the missing block.  A ProduceBatch stream ends with an
 node stops or has an internal error, or after a malformed bundle (`bundles.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable

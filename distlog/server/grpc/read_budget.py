@@ -9,8 +9,6 @@ gets that one read.  For further reads, they share the limit of the proxy's conn
 takes no more than that limit from the other connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator

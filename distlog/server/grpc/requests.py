@@ -1,7 +1,5 @@
 """Reads a request: its message, its topic and its partition."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import cache, lru_cache
 from typing import Any, Protocol

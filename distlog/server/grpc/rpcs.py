@@ -3,8 +3,6 @@
 A call without a row is not served.  docs/change/extending.md says how to add one.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass

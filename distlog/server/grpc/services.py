@@ -3,8 +3,6 @@
 Calls come from a gRPC server, or directly from a program that embeds the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 

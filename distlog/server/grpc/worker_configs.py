@@ -16,8 +16,6 @@ A worker can make a queue ordered, but never unordered.  If it asks for an order
 not get, it is refused.  A worker can neither pause nor resume its queue.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ resolves to this address gets nothing (DNS rebinding).  Second, the API refuses 
 the browser marks as coming from another origin, which includes other ports of the same host.
 """
 
-from __future__ import annotations
-
 import html
 import logging
 import math

@@ -1,7 +1,5 @@
 """Decodes the keys and values of records for a caller of the HTTP API."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ The node that the caller reaches does the encoding, so the leader gets plain byt
 version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

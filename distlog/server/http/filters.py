@@ -7,8 +7,6 @@ match: every format stores keys, values and headers as they are, and a compresse
 first.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import operator

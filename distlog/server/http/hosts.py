@@ -4,8 +4,6 @@ A web page can point its own name at this node's address, and then read the resp
 But the page's requests still carry that name in `Host`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Collection

@@ -8,8 +8,6 @@ Decoding all data would be slow, so each step passes only its hits on to the nex
    a log often ends with JSON.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The limits of the console's port, in one table."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -13,8 +13,6 @@ So nobody can block the port, and untrusted connections displace no client that 
 versions that were tested.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

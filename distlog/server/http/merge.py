@@ -8,8 +8,6 @@ match, it is ordered by the time that its scan has reached.  So the merge decode
 that can have the next record, and a search moves through all lanes side by side.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import heapq

@@ -3,8 +3,6 @@
 With TLS, some pages need a client certificate, and have a second version without names.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass

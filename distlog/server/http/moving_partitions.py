@@ -1,7 +1,5 @@
 """Repeats a step of a request while a move changes the owners of its partitions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

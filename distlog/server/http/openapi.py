@@ -1,7 +1,5 @@
 """Generates the OpenAPI description from the routes and their declared types."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import typing

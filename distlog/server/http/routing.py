@@ -5,8 +5,6 @@ optionally `query` and `body`.  A body of type `bytes` is passed as it is.  The 
 struct, a response such as an `EventStream`, or None.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import typing

@@ -7,8 +7,6 @@ A search is fast because it first looks for the wanted bytes in a whole batch, a
 batches that contain them (`filters.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

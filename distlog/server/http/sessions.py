@@ -7,8 +7,6 @@ Sessions live in the memory of one node, so a restart ends them.
 A session also ends when its user is removed or gets another password, or when its token expires.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable

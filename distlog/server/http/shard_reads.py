@@ -5,8 +5,6 @@ quotas, and filters and decodes, as it does for its own partitions.  So the newe
 a search takes little time from the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Mapping

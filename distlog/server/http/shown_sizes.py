@@ -4,8 +4,6 @@ A packed Kafka batch of a few kilobytes can hold a record of many megabytes, and
 record six times as large.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 

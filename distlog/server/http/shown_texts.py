@@ -9,8 +9,6 @@
 `page/marks.js` follows the same rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

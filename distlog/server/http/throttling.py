@@ -7,8 +7,6 @@ A refused caller has no place in the line, so a stream of the same subject could
 `Prefer: wait=SECONDS` (RFC 7240), a request waits for its turn if that comes in time.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import replace

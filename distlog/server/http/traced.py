@@ -4,8 +4,6 @@ A request that becomes a gRPC call gets that call's span.  An append is no gRPC 
 span of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

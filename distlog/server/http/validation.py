@@ -5,8 +5,6 @@ msgspec reports only a text, such as "Expected `object`, got `str` - at `$.recor
 This module takes the field's path from that text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

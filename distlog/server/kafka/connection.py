@@ -19,8 +19,6 @@ protocol, lost its login, or exceeded a time limit.  It also drops the requests 
 refuses to answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Coroutine

@@ -4,8 +4,6 @@ Requests that write or administer have a span.  Kafka's protocol has no trace co
 begins a trace.  The frequent requests for metadata and new records have no span.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial

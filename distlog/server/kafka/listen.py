@@ -4,8 +4,6 @@ Create a `KafkaListener`, and call `start` for each address.  Call `stop` after 
 taken over leadership, and before the replicated log is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

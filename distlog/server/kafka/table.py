@@ -3,8 +3,6 @@
 Clients get this list first (ApiVersions), and send no other requests.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Assigns partitions to members: evenly and with as few moves as possible, or in ranges."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Mapping, Sequence
 

@@ -12,8 +12,6 @@ Every response goes through the callback that came with its request.
 After each call, the caller reads `deadline_s`, and calls `tick` at that time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

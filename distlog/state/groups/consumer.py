@@ -20,8 +20,6 @@ three steps of a move work as in `cooperative.py`.  This file has the difference
   over.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Mapping
 from dataclasses import dataclass, field

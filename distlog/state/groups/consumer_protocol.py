@@ -10,8 +10,6 @@ Numbers are big-endian.  An array begins with its i32 count, and a text with its
 User data begins with its i32 size, which is -1 if there is no user data.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from itertools import groupby

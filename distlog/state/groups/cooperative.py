@@ -24,8 +24,6 @@ Every response goes through the callback that came with its request.
 After each call, the caller reads `deadline_s`, and calls `tick` at that time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -9,8 +9,6 @@ like any other assignment:
     at the end:                   the number of partitions u32, the member's epoch i32
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

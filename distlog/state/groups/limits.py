@@ -1,7 +1,5 @@
 """The limits of consumer groups."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 DAY_MS = 24 * 3600 * 1000

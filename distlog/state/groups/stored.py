@@ -15,8 +15,6 @@ last 10 % are for the admitted groups: a Kafka consumer that can join but cannot
 records after each restart.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 import struct

@@ -4,8 +4,6 @@ As in Kafka, settings belong to a group's name, and exist whether or not the gro
 write the settings before the first member joins, and they remain when an idle group expires.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Each command builds on those that are in flight before it, so only `apply` compa
 A refused command changes nothing, and the copier goes on from the applied state.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The commands that trim finished records."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A command that changes the cluster metadata ends with one of the `announce_` fun
 They do nothing in a cluster without shards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 

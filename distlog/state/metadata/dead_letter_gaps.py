@@ -7,8 +7,6 @@ Tools such as Terraform delete a topic that has more partitions than they gave i
 Only leaders and the doctor ask these questions.  Applying an entry never does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ one.  Each shard counts its own terms, so a partition's leader epoch is its owne
 offset (docs/decisions/shards.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from distlog.base.shard_roles import CONTROLLER

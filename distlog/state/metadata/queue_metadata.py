@@ -6,8 +6,6 @@ The `announce_` functions do nothing in a cluster without shards.
 Invariant: only `DropQueue` and a reset discard a position.  An image never does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ kinds/replacing.py applies these steps in one command.  The functions that chang
 the operator beforehand what the command will do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from distlog.state.groups.stored import CommittedOffset

@@ -7,8 +7,6 @@ An image has no schemas, because they may be far larger than all other metadata.
 precedes an image instead, if the shard needs it.  Below SHARD_SCHEMAS_LEVEL no schema is sent.
 """
 
-from __future__ import annotations
-
 from distlog.base.levels import SHARD_SCHEMAS_LEVEL
 from distlog.state.schemas import SchemaTable, StoredSchema, StoredSubject, Version
 from distlog.state.shards.records import PutSchemas

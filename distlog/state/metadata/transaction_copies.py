@@ -11,8 +11,6 @@ A producer must not learn of an end before the shards have closed their copies. 
 batches would join the old copies.  So it waits for the metadata records with its `transaction_key`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from distlog.base.shard_roles import CONTROLLER

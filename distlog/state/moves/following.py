@@ -5,8 +5,6 @@ has missed phases, and gets an image instead, needs no other code.  But an image
 log: after a recovery, that log may be the last copy.
 """
 
-from __future__ import annotations
-
 from distlog.state.image import Role
 from distlog.state.moves import handover
 from distlog.state.moves.refusals import seal_obstacle

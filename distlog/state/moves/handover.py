@@ -3,8 +3,6 @@
 The source after a failed cutover, and the target after the commit, run the same `serve`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from hashlib import sha256

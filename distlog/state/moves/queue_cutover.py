@@ -6,8 +6,6 @@ table.  A change would miss that progress, and a description would leave it out.
 Each function returns the retriable refusal, or None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from distlog.errors import ShardUnavailable

@@ -6,8 +6,6 @@ So a move must not separate jobs from their dead letters.
 The source applies these rules at the seal, so they are part of the replicated format.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator, Set

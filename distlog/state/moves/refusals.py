@@ -1,7 +1,5 @@
 """Says what cannot move, and what a move forbids meanwhile.  Nothing here changes the state."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection
 

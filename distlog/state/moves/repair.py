@@ -3,8 +3,6 @@
 cluster/shards/moved_partitions.py decides, and kinds/replacing.py applies these steps.
 """
 
-from __future__ import annotations
-
 from distlog.base.shard_roles import CONTROLLER
 from distlog.state.moves.following import revive
 from distlog.state.moves.transitions import publish

@@ -1,7 +1,5 @@
 """The state machine of a move, on the controller.  The package's docstring draws it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ it sends an OffsetFetch for a name that no group can have, and distlog answers w
                             a topic    a number    its first unfinished job
 """
 
-from __future__ import annotations
-
 QUEUE_PREFIX = "\x1fqueue:"
 # No topic can have this name.
 OWN_DATA = "distlog:queue"

@@ -4,8 +4,6 @@ A position may have a million rows.  So rows stay encoded, in small pages: a row
 change moves at most one page, and NumPy can search all rows at once.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator

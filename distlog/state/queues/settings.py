@@ -4,8 +4,6 @@ Only the leader parses the settings.  Applying a command stores their text, and 
 and `PAUSED`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

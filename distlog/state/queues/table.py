@@ -13,8 +13,6 @@ So a slow or delayed record costs one row, and holds up no other record.
 Invariant: only a reset makes a finished record unfinished again.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The table of moves, and the state that travels with a partition.  state/moves/ uses both."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 

@@ -4,8 +4,6 @@ The table is part of the cluster metadata.  It has a row only for a partition th
 `first_ownership`, so it is empty below level 7.  A row may precede its partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

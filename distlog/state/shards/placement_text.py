@@ -1,7 +1,5 @@
 """Parses a placement: the value of the config `distlog.shards`, and of --default-shards."""
 
-from __future__ import annotations
-
 from distlog.errors import InvalidRequest
 from distlog.state.ids import SHARD_COUNT_MAX
 

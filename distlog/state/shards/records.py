@@ -4,8 +4,6 @@ A metadata record states a result, which shard 0 has checked.  A shard applies i
 The tags and the order of the fields are part of the replicated format (docs/change/formats.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from typing import Annotated

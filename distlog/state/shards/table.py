@@ -1,7 +1,5 @@
 """The table of shards: their groups, their metadata logs, and a shard's own progress."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Sequence
 

@@ -9,8 +9,6 @@ that points to the batch.  Such pointers can be spilled, too.  A spill comes aft
 it describes, so no trim or compaction can remove the spill before those records.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_right

@@ -4,8 +4,6 @@ A transaction refuses writes to all other partitions and groups.
 The data shards that have a copy of a transaction are its participants, too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Set
 
 from distlog.errors import DistlogError, InvalidRequest, Overloaded, causes

@@ -4,8 +4,6 @@ This table knows producers only by their ids.
 The table of transactional ids reports the end of a transaction through one function, `end`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 

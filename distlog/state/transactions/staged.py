@@ -6,8 +6,6 @@ Offsets take effect in the order in which they were sent, as in Kafka.
 So a committed offset supersedes all offsets that were staged before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -13,8 +13,6 @@ and add each partition and group before they write to it.  Their transactions re
 partition or group that was not added.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Container, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The per-node setting for how durable an entry must be before the node acknowledges it."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -17,8 +17,6 @@ That operation is a term_vote, so deleting older files loses neither term nor vo
 docs/change/formats.md has the tables and describes recovery.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import NamedTuple

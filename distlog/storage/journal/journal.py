@@ -42,8 +42,6 @@ others up to `cache_size_max`.
 The journal reads older payloads from their files, which blocks the loop.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import deque

@@ -25,8 +25,6 @@ predecessor, an unknown kind, or an entry that leaves a gap.
 A crash never leaves an intact operation in the wrong place.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing

@@ -13,8 +13,6 @@ Only one sync runs at a time, because the kernel reports a failed write only onc
 syncs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The program of ../test_shards.py with aiokafka."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

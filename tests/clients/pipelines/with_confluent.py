@@ -1,7 +1,5 @@
 """The program of ../test_shards.py with confluent-kafka."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -3,8 +3,6 @@
 Its transactions cannot span shards, so it writes the numbers straight to its output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

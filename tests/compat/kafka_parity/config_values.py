@@ -3,8 +3,6 @@
 The values are the ends of the setting's range, their neighbours, and odd spellings.
 """
 
-from __future__ import annotations
-
 INT_MAX = (1 << 31) - 1
 LONG_MAX = (1 << 63) - 1
 

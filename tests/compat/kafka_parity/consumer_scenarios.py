@@ -3,8 +3,6 @@
 distlog has no streams groups.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.compat.kafka_parity.conversation import Conversation

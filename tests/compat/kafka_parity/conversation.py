@@ -6,8 +6,6 @@ In names, `$` stands for a prefix that is unique to the conversation: all scenar
 broker.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import struct

@@ -6,8 +6,6 @@ A pattern is a regular expression for the lines of `conversation.differences`.
 A pattern that names its scenarios must match in each of them, so a fix must remove the pattern.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

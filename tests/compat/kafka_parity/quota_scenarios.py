@@ -1,7 +1,5 @@
 """The scenarios of quotas."""
 
-from __future__ import annotations
-
 from tests.compat.kafka_parity.conversation import Conversation
 from tests.compat.kafka_parity.scenarios import scenario
 from tests.compat.kafka_parity.wire import Values

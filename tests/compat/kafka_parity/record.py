@@ -5,8 +5,6 @@
 Kafka 4 is the judge.  Kafka 3.9 judges the versions that Kafka 4 has dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

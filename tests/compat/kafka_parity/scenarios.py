@@ -6,8 +6,6 @@ To add an API, write a function with `@scenario("Name")` that calls `ask` for ea
 `make kafka-parity APIS=Name`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The scenarios of share groups (KIP-932).  The group $s reads the topic $t from its start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 `make kafka-parity` records Kafka's answers again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 

@@ -1,7 +1,5 @@
 """The scenarios about transactions.  Importing this module adds them to `SCENARIOS`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

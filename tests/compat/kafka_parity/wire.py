@@ -6,8 +6,6 @@ This client uses distlog's declarations, since kio lacks the versions that Kafka
 Kafka checks the declarations, because it reads the same requests.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import Any

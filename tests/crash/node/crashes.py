@@ -3,8 +3,6 @@
 Shared by the crash matrices of the journal and of the data directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from random import Random
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Workloads on a journal that the crash tests interrupt, and the checks after each crash."""
 
-from __future__ import annotations
-
 from random import Random
 
 from distlog.errors import DiskFailed, DistlogError

@@ -1,7 +1,5 @@
 """Offline commands on a node with two disks, and the invariants after a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import cache

@@ -1,7 +1,5 @@
 """A workload on a data directory, a model of each entry's state, and checks after a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import NamedTuple

@@ -5,8 +5,6 @@ were never committed.  After a crash, `node` must have the intact old or new sta
 and vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -3,8 +3,6 @@
 A refusal has a clear error.
 """
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """Open a data directory after a crash at every disk operation of a workload or a recovery."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -3,8 +3,6 @@
 Recovery refuses damage in the provably durable part.  Damage after that part ends the journal.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from distlog.errors import CorruptJournal

@@ -1,7 +1,5 @@
 """A power cut at any moment loses nothing that a finished sync of the journal covered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Open the journal after a crash at every disk operation of a workload or a recovery."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from distlog.errors import DiskFailed

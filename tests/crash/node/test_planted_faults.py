@@ -1,7 +1,5 @@
 """The crash matrices of a node's files detect code that omits a sync or reorders steps."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Crash at every disk operation of a start that cuts many logs, and syncs none of the cuts."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

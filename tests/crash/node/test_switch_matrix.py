@@ -3,8 +3,6 @@
 The operations of the next start are tried too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -3,8 +3,6 @@
 Its two disks lose their unsynced data separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

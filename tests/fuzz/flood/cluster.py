@@ -1,7 +1,5 @@
 """A simulated cluster that serves both protocols and metrics, with users, rules and clients."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Draws the names, numbers and texts of one request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum

@@ -3,8 +3,6 @@
 A generator returns the fields of the request, or a list of them for a stream of requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A generator returns the fields of all versions by kio's names; the encoder leave
 that a version does not have.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from datetime import timedelta

@@ -4,8 +4,6 @@ CI keeps most lists short.
 With `--full-limits`, as in `make fuzz`, every list is as long as the port allows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

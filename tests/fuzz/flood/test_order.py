@@ -3,8 +3,6 @@
 While no connection breaks, each record is stored once, and in its order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections import Counter, deque

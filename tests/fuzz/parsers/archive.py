@@ -1,7 +1,5 @@
 """The parsers of tiered storage: segment objects, keys, the checkpoint's section, store URLs."""
 
-from __future__ import annotations
-
 import struct
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The manifest of a backup, its list of segments, and the errors of buckets."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

@@ -1,7 +1,5 @@
 """The parsers of the JSON API that no library provides, and the parser of relayed calls."""
 
-from __future__ import annotations
-
 import base64
 from random import Random
 from typing import Any

@@ -3,8 +3,6 @@
 Importing Arrow is slow, so each function imports it only when it runs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from argparse import Namespace

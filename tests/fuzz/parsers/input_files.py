@@ -1,7 +1,5 @@
 """Parsers of the files that `distlog produce` reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Requests of Kafka clients: each API, in the oldest and newest version that a node serves."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kio.index import load_request_schema

@@ -1,7 +1,5 @@
 """The parsers of links between shards."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The parsers of metadata records, of the checkpoint's sections of shards, and of placements."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Any

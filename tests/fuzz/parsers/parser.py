@@ -1,7 +1,5 @@
 """The definition of a fuzzed parser, and mutations that break exactly one field of an example."""
 
-from __future__ import annotations
-
 import json
 import string
 from collections.abc import Callable, Sequence

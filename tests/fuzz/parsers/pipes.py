@@ -1,7 +1,5 @@
 """The parsers of relayed gRPC calls."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Kafka record batches.  Every client must read an accepted batch the same way."""
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from random import Random

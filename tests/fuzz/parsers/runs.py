@@ -1,7 +1,5 @@
 """Runs of batches in a response of ConsumeBatch.  A run must read like its batches one by one."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import accumulate, pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """Parsers of schemas, and of the records and JSON lines that have one."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

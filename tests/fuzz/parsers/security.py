@@ -1,7 +1,5 @@
 """The parsers of security and monitoring: certificates, keys, policies and HTTP requests."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

@@ -1,7 +1,5 @@
 """The table of all fuzzed parsers."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from pathlib import Path
 from typing import Any

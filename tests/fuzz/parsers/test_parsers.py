@@ -5,8 +5,6 @@ Half of the inputs are valid except for one field: sizes, checksums and encoding
 In a short run, file parsers get fewer inputs than the others.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No parser unpickles: a pickle is treated like any other garbage."""
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 

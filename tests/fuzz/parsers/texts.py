@@ -1,7 +1,5 @@
 """Parsers of user input: settings, settings and key files, addresses, offsets, times and names."""
 
-from __future__ import annotations
-
 import argparse
 import base64
 from collections.abc import Callable

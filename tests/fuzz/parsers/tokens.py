@@ -3,8 +3,6 @@
 They read tokens, the issuer's documents, Kafka's OAUTHBEARER message, and the client's file.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from random import Random

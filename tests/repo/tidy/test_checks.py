@@ -1,7 +1,5 @@
 """Every check and every ban finds a planted violation, and allows correct code."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

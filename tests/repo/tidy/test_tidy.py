@@ -1,7 +1,5 @@
 """The checks of checks.py, on every text file of the repository."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

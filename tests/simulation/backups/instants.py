@@ -1,7 +1,5 @@
 """The states that a node sends for backups, and a stream that replays one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 

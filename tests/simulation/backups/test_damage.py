@@ -1,7 +1,5 @@
 """Backups of a node with damaged segments, and what becomes of incomplete backups."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

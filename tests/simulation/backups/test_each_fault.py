@@ -3,8 +3,6 @@
 CI runs a seeded share of the faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

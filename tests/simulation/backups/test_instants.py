@@ -1,7 +1,5 @@
 """The node's side of a backup: one instant, held files, and limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Restoring chosen topics, and what is left of damaged ones."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from random import Random

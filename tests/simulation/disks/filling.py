@@ -1,7 +1,5 @@
 """Fills the disks of a simulated cluster with records."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.cluster.replica.checkpoints import RELIEF_INTERVAL_S

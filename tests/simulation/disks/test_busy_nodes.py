@@ -1,7 +1,5 @@
 """Nodes that buffer small batches lose none, back them up, and scrub without false alarms."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Progress under seeded disk faults.  The checks find the faults of 0.4.0, so they can fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.disks.disk_schedule import SETTINGS, fill_disks, hang_disks

@@ -5,8 +5,6 @@ The checks detect the losses from power cuts.
 Whatever a power cut loses, no term has two leaders, and the surviving nodes have the same log.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache

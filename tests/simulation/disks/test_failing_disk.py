@@ -1,7 +1,5 @@
 """Failing simulated disks: a failed fsync, a read-only disk, and exhausted file descriptors."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

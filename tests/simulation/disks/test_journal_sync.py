@@ -1,7 +1,5 @@
 """The journal with durability OS: writes happen at once, and syncs follow without overlapping."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A node does not start without the entries that it had synced a second before its end."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

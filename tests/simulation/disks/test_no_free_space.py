@@ -1,7 +1,5 @@
 """The reserve of a full node takes the last free byte, so it must pay for the ways out."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

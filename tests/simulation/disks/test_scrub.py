@@ -1,7 +1,5 @@
 """Disk corruption is detected, and repaired from a peer while the cluster keeps working."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

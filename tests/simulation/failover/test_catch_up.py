@@ -1,7 +1,5 @@
 """A node that falls behind the others' journals copies a snapshot, under any faults."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

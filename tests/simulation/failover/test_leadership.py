@@ -1,7 +1,5 @@
 """Leadership in a simulated cluster: harmless faults, failover, and transfers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Transfers that take much longer than retention, compaction and checkpoints."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Offline recovery of data directories whose nodes cannot continue as the same members."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The replicated log as its callers see it, in simulation: refusals, waits and durability."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -5,8 +5,6 @@ It commits from time to time, and before it releases a partition.
 Some members die silently, and some pause for so long that others take over.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Kafka's consumer protocol in a simulated cluster: no partition ever has two owners."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Unusual consumer group requests each get a response, stop no node, and delay no other client."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from itertools import accumulate

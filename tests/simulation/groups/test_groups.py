@@ -1,7 +1,5 @@
 """Simulated consumer groups: membership survives leader changes, and offsets survive all faults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

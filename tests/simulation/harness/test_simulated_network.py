@@ -1,7 +1,5 @@
 """The simulated network can misbehave exactly as much as TCP."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from random import Random

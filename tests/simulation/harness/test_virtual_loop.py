@@ -1,7 +1,5 @@
 """The simulation's event loop: time jumps, order is kept, and nothing hangs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

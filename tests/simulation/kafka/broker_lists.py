@@ -1,7 +1,5 @@
 """Asks simulated nodes for the brokers that they really know."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

@@ -4,8 +4,6 @@ librdkafka asks one broker for as long as its connection lasts, and forgets ever
 response leaves out.  aiokafka asks any listed broker, and waits long for a silent one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

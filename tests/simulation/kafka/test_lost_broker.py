@@ -3,8 +3,6 @@
 librdkafka's transactional producer and its admin client hang if their coordinator vanishes at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 No batch overtakes or repeats an earlier batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Steps and checks of the schedules in which empty machines form a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Empty machines with the same configuration form exactly one cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from itertools import product

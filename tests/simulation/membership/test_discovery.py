@@ -1,7 +1,5 @@
 """Discovery in a simulated cluster: by lossy gossip, and by DNS."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

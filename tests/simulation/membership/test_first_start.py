@@ -1,7 +1,5 @@
 """An empty node forms no cluster while the members of another one dial it under its id."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

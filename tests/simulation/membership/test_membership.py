@@ -1,7 +1,5 @@
 """Members join and leave a simulated cluster, and identities are never confused."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A voter that starts on an old copy of its disk takes part in no election once it is refused."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

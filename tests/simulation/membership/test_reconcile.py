@@ -1,7 +1,5 @@
 """Membership of a whole cluster when nodes die, flap, are isolated, leave and are replaced."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Any

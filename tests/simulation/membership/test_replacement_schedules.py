@@ -4,8 +4,6 @@ Safety: a leader replaces a voter only after DEAD_AFTER_S of its own leadership 
 from that voter.  Liveness: a voter that does not return from a power cut is replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 It says when empty machines wait, what they log, and which data they miss.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

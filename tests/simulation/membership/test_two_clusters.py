@@ -1,7 +1,5 @@
 """A new node finds two clusters, and must not guess which one it belongs to."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

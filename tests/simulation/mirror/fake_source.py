@@ -1,7 +1,5 @@
 """A Kafka cluster in memory, and a mirror from it to a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ The nodes are simulated, but their scrapes and the rules are real.  Each test li
 have fired, so it also fails on a false one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

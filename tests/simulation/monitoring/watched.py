@@ -3,8 +3,6 @@
 Each node is scraped once in a virtual minute.  promtool then runs the rules on these scrapes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

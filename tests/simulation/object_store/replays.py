@@ -1,7 +1,5 @@
 """Each kind of reader on an archived topic of a simulated node, with a store that takes time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

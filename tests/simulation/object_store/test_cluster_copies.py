@@ -1,7 +1,5 @@
 """A cluster and a booted copy of its disks, which share an object store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

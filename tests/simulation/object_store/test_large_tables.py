@@ -1,7 +1,5 @@
 """Reads of an archived segment whose batch table is larger than a read may download."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import cache
 from types import SimpleNamespace

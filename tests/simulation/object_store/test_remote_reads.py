@@ -1,7 +1,5 @@
 """The cache of archived records: how much it downloads for readers that compete for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """The mark of the object store, and the inventory that finds lost history."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

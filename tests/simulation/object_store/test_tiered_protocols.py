@@ -1,7 +1,5 @@
 """What clients of both protocols see of a tiered topic, also while its store hangs or fails."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

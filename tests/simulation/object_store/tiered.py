@@ -1,7 +1,5 @@
 """A tiered topic on a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.cluster.maintenance.heartbeats import INTERVAL_MIN_S, MISSED_COUNT_MAX

@@ -1,7 +1,5 @@
 """A member of a share group that sends its requests to a simulated node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiokafka.record.memory_records import MemoryRecords

@@ -1,7 +1,5 @@
 """Callers of the HTTP API that wait for a quota, as the console does."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """When a line excuses a late response, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

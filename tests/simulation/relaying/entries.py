@@ -3,8 +3,6 @@
 Only gRPC itself is missing: calls begin at the product's `RelayEntry`, in the entry's process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any

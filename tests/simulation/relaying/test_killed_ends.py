@@ -1,7 +1,5 @@
 """Faults hit the entry and the target of relayed calls.  No record is lost, doubled or moved."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -24,8 +24,6 @@ Blocks are separated by an empty line.  Commands are separated by semicolons; th
     settle                          wait until all running nodes have applied the same entries
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 DASHES = "----"

@@ -1,7 +1,5 @@
 """Runs a scenario on a simulated cluster, and reports the state after each block."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.cluster.replicated_log import ReplicatedLog

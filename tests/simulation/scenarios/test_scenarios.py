@@ -3,8 +3,6 @@
 `pytest --rewrite` updates their output.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

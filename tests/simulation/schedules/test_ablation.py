@@ -3,8 +3,6 @@
 Each test uses the quickest known schedule that shows the violation.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Each check of the simulation detects a planted fault."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 No acknowledged record is ever lost, duplicated, reordered or different between nodes.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.campaign import describe, start_pool

@@ -3,8 +3,6 @@
 Soon the follower refuses all logins and reads.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The replicated policy is the same on all nodes of a cluster, across restarts and absences."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.cluster.replicated_log import ReplicatedLog

@@ -3,8 +3,6 @@
 The leader has no issuer.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.security.policy import Permission

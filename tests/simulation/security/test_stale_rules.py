@@ -1,7 +1,5 @@
 """Whether restarted and joining nodes decide about permissions before they have caught up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A call that waits ends within a second after its user or its rule is removed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The HTTP API of simulated shards, and what its tests read back."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from itertools import count

@@ -1,7 +1,5 @@
 """Sends single Kafka requests to the nodes of simulated shards."""
 
-from __future__ import annotations
-
 from distlog.storage.segment_files import SegmentLimits
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.wire import decoded, encoded

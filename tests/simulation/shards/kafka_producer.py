@@ -1,7 +1,5 @@
 """A transactional Kafka producer whose requests a test sends one by one."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from distlog.server.kafka.wire.error_codes import Code

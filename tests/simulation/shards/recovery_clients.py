@@ -1,7 +1,5 @@
 """The programs that run during a schedule of recoveries.  Each starts again after any error."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -3,8 +3,6 @@
 The model reads no state of a shard.  It knows only what clients were told, and what faults did.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A fault destroys records of that partition only if it hits a shard that *holds* 
 it, has sealed it, or owns it.  This is all that the schedule reads from the state of a shard.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Kafka's clients see one cluster, at a node of any shard."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from importlib import import_module

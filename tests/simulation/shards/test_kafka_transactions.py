@@ -1,7 +1,5 @@
 """Kafka's transactions across shards, one event at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from argparse import Namespace
 from dataclasses import replace

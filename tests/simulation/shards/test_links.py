@@ -1,7 +1,5 @@
 """Calls between shards find the leader, and pass only between the groups of one cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

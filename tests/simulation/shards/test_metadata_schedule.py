@@ -1,7 +1,5 @@
 """The copies of the cluster metadata follow shard 0 under faults, and do not without the rules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

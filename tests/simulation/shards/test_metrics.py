@@ -1,7 +1,5 @@
 """Each shard reports its own partitions, and shard 0 reports the others' troubles."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

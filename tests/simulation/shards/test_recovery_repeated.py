@@ -1,7 +1,5 @@
 """Recoveries after which two histories could use one epoch, number or offset for two things."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """`distlog shard replace 0` keeps deleted queues deleted, and its plan names the losses."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

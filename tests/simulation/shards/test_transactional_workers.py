@@ -4,8 +4,6 @@ A transaction has one outcome on all shards, no aborted record is read, and each
 result.  After the faults, the stable offsets reach the ends, and the lists of orders become empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

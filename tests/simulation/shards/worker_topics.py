@@ -1,7 +1,5 @@
 """The topics and the limits of transactional workers on several shards."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.records.block import Block

@@ -1,7 +1,5 @@
 """Compaction on whole clusters: when passes run, what readers get, and passes under faults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

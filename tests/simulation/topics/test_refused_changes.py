@@ -1,7 +1,5 @@
 """A request with several changes makes none of them if one is refused."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

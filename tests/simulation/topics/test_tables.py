@@ -1,7 +1,5 @@
 """The Python client's tables under compaction, aborted transactions and loss of the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

@@ -3,8 +3,6 @@
 This holds even while the topic gains partitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

@@ -3,8 +3,6 @@
 KafkaJS never repeats an EndTxn, and librdkafka may hang before it sends its offsets.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 No transaction is torn.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

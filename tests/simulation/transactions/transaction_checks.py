@@ -1,7 +1,5 @@
 """Reads the output of transactional workers, and checks that each input has one result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -14,8 +14,6 @@ The network loses responses, and delays requests until after their client has re
 another connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

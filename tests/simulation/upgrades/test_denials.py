@@ -1,7 +1,5 @@
 """Denials and whole subjects begin with level 11, and reach every node."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 The restored cluster grows to three nodes, and everything is compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

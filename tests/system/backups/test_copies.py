@@ -1,7 +1,5 @@
 """Wrong data directories on real nodes: an old copy, an empty one, and a running clone."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

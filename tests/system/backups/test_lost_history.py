@@ -4,8 +4,6 @@ Each kind of client is a generator with three parts: before the saved state, in 
 and in the new cluster.  All share one node and one repair, because starting a node takes long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -4,8 +4,6 @@ They share one cluster, and run some sections of each program.
 `make bench BENCH=--quick` runs all sections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO

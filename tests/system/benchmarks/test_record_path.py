@@ -1,7 +1,5 @@
 """The record path benchmark: which calls it counts, for both protocols."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Targets, tables, and the command line of the benchmarks."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

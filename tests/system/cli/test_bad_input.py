@@ -3,8 +3,6 @@
 No process prints a traceback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

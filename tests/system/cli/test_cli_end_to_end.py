@@ -1,7 +1,5 @@
 """The CLI with a real file and real nodes: every node returns the input, despite any kills."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Only the variables that the manual lists change a node."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node without certificates ignores SIGHUP, unless its terminal was closed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

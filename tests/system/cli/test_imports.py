@@ -1,7 +1,5 @@
 """Clients and short commands load no slow library that they do not need."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

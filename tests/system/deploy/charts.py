@@ -3,8 +3,6 @@
 The output is checked in, so most tests need no Helm.  `make chart` renders it again, with Helm 3.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

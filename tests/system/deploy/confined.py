@@ -8,8 +8,6 @@ This needs root.  It does not imitate the image's user and files, a memory limit
 namespace: 0.0.0.0 becomes an address in 127.0.0.0/8.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Mapping, Sequence

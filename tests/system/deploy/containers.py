@@ -5,8 +5,6 @@ A Dockerfile gives an `Image`.  With compose.yaml or a rendered chart, the image
 program and start it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Validates the files in deploy/ against the schemas of Compose, Kubernetes and Helm."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """The rendered chart's objects are valid and consistent, and distlog accepts its commands."""
 
-from __future__ import annotations
-
 import copy
 import json
 import re

@@ -1,7 +1,5 @@
 """Run the chart's pods: three find each other by name, answer probes, and restart one by one."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The compose file is valid, and the installed program accepts its commands."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

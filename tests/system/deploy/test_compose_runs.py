@@ -1,7 +1,5 @@
 """Run the compose file's commands: three nodes form a cluster and keep records over a restart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

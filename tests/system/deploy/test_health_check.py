@@ -1,7 +1,5 @@
 """The image's health check, run against nodes and against other listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """The image is small, runs without root, is built from wheels, and starts a valid command."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 import shlex

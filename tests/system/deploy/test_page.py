@@ -1,7 +1,5 @@
 """The pages about deployment have valid commands, values and links."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

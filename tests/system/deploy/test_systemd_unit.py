@@ -1,7 +1,5 @@
 """The systemd unit is valid, and the installed program accepts its command and settings."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -5,8 +5,6 @@ The other nodes continue and lose no acknowledged record.
 After the repair, the node catches up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ No acknowledged record is lost, reads continue, and `cluster status` names the f
 When space returns, writes resume without a restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

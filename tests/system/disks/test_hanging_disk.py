@@ -1,7 +1,5 @@
 """A block device that stops answering below a leader, as a cloud volume does in an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from itertools import count, pairwise

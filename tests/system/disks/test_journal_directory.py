@@ -1,7 +1,5 @@
 """The manual's commands for the journal's disk, on real nodes with two file systems each."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

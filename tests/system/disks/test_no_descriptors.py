@@ -7,8 +7,6 @@ No acknowledged record is lost and reads continue.
 When the limit is raised, writes resume without a restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

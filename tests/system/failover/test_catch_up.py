@@ -1,7 +1,5 @@
 """Real nodes that fall behind the other nodes' journals, or whose disks corrupt or lose bytes."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

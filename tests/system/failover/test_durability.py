@@ -1,7 +1,5 @@
 """Real nodes with --durability os report it, and kill -9 of all of them loses nothing."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Stopping the leader of three real nodes, or transferring its leadership, fails no writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.support.process_cluster import ProcessCluster

@@ -1,7 +1,5 @@
 """A client pipelines one producer's blocks in random order while the leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -8,8 +8,6 @@ On SIGTERM it leaves the group cleanly.
 confluent-kafka also prints `owns PARTITION` and `drops PARTITION`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -3,8 +3,6 @@
 One dies, the leader dies, and all nodes restart; no record is skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

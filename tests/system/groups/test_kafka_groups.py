@@ -1,7 +1,5 @@
 """Groups of unmodified Kafka clients on real nodes, while members and nodes come, go and die."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The checker finds every planted fault, and none in a correct run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

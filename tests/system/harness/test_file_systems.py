@@ -1,7 +1,5 @@
 """The test file systems have their stated size, fail as intended, and leave nothing behind."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Forked nodes behave like new interpreters."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

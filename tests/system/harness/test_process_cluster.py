@@ -1,7 +1,5 @@
 """The process clusters that tests create."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.process_cluster import ProcessCluster, free_ports

@@ -1,7 +1,5 @@
 """The JSON API and `distlog doctor`, against three real nodes.  Most requests go to a follower."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

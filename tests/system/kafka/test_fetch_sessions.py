@@ -1,7 +1,5 @@
 """Real consumers that open fetch sessions, on a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import urllib.request

@@ -3,8 +3,6 @@
 They continue at another node when the learner hangs or dies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Unmodified Kafka clients write to three real nodes while one node is killed or stopped."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Unmodified Kafka admin clients run all their topic operations against three real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Kafka's own tools manage passwords and permissions on three real nodes with certificates."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

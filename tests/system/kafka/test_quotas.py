@@ -3,8 +3,6 @@
 tests/simulation/quotas/test_quotas.py checks the rates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -3,8 +3,6 @@
 Go's first build takes two minutes.  So CI runs this module beside its checks, to fill the caches.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

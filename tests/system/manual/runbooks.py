@@ -4,8 +4,6 @@
 of that section's first block: each `serve` and each `run` takes the next command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

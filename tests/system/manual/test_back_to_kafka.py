@@ -3,8 +3,6 @@
 tests/applications/test_mirror.py runs it after a real move from Kafka, and kills it.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `test_guides.py` runs those that need only a shell.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

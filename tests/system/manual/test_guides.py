@@ -1,7 +1,5 @@
 """The commands and programs of each guide print what the guide shows, at a new node."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The `pip` commands run first, because they need the package index.  Everything e
 network namespace, where the default ports are free.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The commands on the pages about clusters and failures work as documented."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

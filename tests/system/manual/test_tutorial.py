@@ -3,8 +3,6 @@
 They run in a network namespace, where the ports of the Procfile are free.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

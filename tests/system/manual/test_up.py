@@ -1,7 +1,5 @@
 """The Procfile as `make up` starts it: three nodes, and a last line with the next command."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Configures real nodes to run Serf agents."""
 
-from __future__ import annotations
-
 import base64
 import secrets
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Identically configured real nodes form a cluster, move, replace each other, and leave."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Real nodes discover each other, and any node reports all of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

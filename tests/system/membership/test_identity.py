@@ -1,7 +1,5 @@
 """A wiped node is no voter, so it cannot help elect a leader that lacks acknowledged records."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

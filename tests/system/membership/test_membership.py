@@ -1,7 +1,5 @@
 """Real nodes join and leave a cluster: by flags, by commands, under load, and after failures."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.client.client import Client

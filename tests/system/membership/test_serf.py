@@ -1,7 +1,5 @@
 """Real nodes with real Serf agents: forming a cluster, kills, and configuration mistakes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

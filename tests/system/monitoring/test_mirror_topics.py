@@ -1,7 +1,5 @@
 """`distlog topic` and `distlog doctor` show a mirror topic, and when it was last caught up."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """A real Prometheus scrapes three nodes: each panel has data, and failures show correctly."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

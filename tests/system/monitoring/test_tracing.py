@@ -3,8 +3,6 @@
 The test acts as their collector on loopback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The wheel, installed elsewhere, runs."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

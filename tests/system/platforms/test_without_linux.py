@@ -1,7 +1,5 @@
 """Nodes, the fixtures and `distlog.open` work without the calls that only Linux has."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

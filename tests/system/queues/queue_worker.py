@@ -5,8 +5,6 @@ It notes each job that it runs and each confirmed accept, with the time.
     python -m tests.system.queues.queue_worker ADDRESS FILE [UNTIL_EMPTY]
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """A share group with jobs and a topic for dead letters, for the tests with real clients."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 tests/clients/test_share_groups.py has Java and Go.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from confluent_kafka import ShareConsumer

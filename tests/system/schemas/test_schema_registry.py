@@ -1,7 +1,5 @@
 """Three real nodes serve confluent-kafka's serializers, and rivals whose leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor

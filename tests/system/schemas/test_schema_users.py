@@ -1,7 +1,5 @@
 """Programs and commands that use schemas, beside Confluent's serializers at a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

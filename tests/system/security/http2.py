@@ -3,8 +3,6 @@
 The test chooses every frame, and nothing is answered automatically.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

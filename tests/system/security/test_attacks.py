@@ -4,8 +4,6 @@ Memory means the memory of the node's process, as the kernel counts it.
 Each bound is a few times the measured value, and a tenth of the cost without the limit under test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import zlib

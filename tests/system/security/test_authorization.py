@@ -3,8 +3,6 @@
 One policy holds for all nodes, at once and after restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import stat

@@ -1,7 +1,5 @@
 """Denials on real nodes: at every port, for a client of the last release, and after a restore."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

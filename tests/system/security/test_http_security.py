@@ -1,7 +1,5 @@
 """Logins, permissions and the audit log of the JSON API, at a follower of a cluster with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Here every node exits at once if it unpickles anything.  The cluster elects, rep
 its journals, transfers a snapshot, and receives pickles on both ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """On real nodes, a relayed call has the rights of a direct call to its target, and never more."""
 
-from __future__ import annotations
-
 import json
 import signal
 import time

@@ -1,7 +1,5 @@
 """Real nodes and correct clients go on while the authority is replaced as the manual says."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """Secrets are only in the operator's file and the agent's file, and no other user can read them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs all code blocks of the security pages in order, and checks each section's promises."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import re

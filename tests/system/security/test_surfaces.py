@@ -1,7 +1,5 @@
 """The access matrix of a real node with certificates and a policy: every caller at every port."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 Callers without a certificate are refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

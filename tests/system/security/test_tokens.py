@@ -1,7 +1,5 @@
 """A real node with TLS and an issuer: bad tokens at each port, commands, and operator output."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

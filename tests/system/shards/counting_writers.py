@@ -3,8 +3,6 @@
 No writer starts again, so any error that reaches a program fails the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import suppress

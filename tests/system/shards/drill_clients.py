@@ -1,7 +1,5 @@
 """Clients that write and read one topic on all shards while a drill runs."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import defaultdict

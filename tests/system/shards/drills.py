@@ -1,7 +1,5 @@
 """The runbooks for shards, typed as written while clients run.  Only `make torture` runs them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Topics move while real nodes are killed, frozen and lost.  Only `make torture` runs these."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """With certificates, only the nodes of this cluster get a link, and a refused group no client."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

@@ -1,7 +1,5 @@
 """A real Prometheus judges the dashboard and the alerts of a cluster with two leaders."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """The story of docs/operate/moves.md on real nodes.  `pytest -s` prints the guide's output."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for `make test-stores` on Azurite: credentials, permissions, and Azure's own errors."""
 
-from __future__ import annotations
-
 import base64
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen

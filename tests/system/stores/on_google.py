@@ -1,7 +1,5 @@
 """Tests for `make test-stores` with Google's client, at SeaweedFS and at a double."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """Tests for `make test-stores` on SeaweedFS."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.stores import ENDPOINTS, bucket_url

@@ -1,7 +1,5 @@
 """Steps and whole stories that the tests of several providers share."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

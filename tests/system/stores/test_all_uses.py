@@ -1,7 +1,5 @@
 """One node and the commands use a store in every way.  CI runs this for each provider."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

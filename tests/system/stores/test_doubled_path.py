@@ -1,7 +1,5 @@
 """An endpoint that ends with the bucket's name, at a server that answers as S3 does."""
 
-from __future__ import annotations
-
 from tests.support.s3_double import S3Double
 from tests.system.stores.stories import (
     check_doubled_history_stays,

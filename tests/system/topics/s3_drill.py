@@ -6,8 +6,6 @@ from S3 to S3.
 The drill needs 15 GiB of disk.  This file's name keeps it out of CI.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

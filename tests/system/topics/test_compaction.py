@@ -1,7 +1,5 @@
 """Three real nodes compact a topic in a child process, and real Kafka clients read the result."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Partitioned topics on three real nodes, and how `distlog consume` prints Kafka's records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """Retention on real nodes, through the CLI: all nodes trim alike and keep identical files."""
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 from pathlib import Path

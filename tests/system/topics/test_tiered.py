@@ -1,7 +1,5 @@
 """Real nodes move a topic to the object store, and both protocols read it from there."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

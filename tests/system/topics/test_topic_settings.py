@@ -1,7 +1,5 @@
 """A node with defaults for new topics, configured from Python and from the command line."""
 
-from __future__ import annotations
-
 import json
 import time
 

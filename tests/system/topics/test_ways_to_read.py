@@ -3,8 +3,6 @@
 One real node has four topics.  No key repeats, so a pass removes only aborted records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

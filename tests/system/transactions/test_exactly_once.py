@@ -5,8 +5,6 @@ Meanwhile workers, the leader and all nodes are killed.
 CI does each kind of kill once.  `--rounds 60` kills more often.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

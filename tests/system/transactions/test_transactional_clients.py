@@ -1,7 +1,5 @@
 """Unmodified Kafka clients commit and abort, and every reader sees only committed records."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

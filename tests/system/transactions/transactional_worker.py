@@ -6,8 +6,6 @@ Like a real worker, it starts again from the committed offsets after any error.
 It aborts some transactions on purpose.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

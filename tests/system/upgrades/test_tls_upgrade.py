@@ -3,8 +3,6 @@
 Clients of both releases and of Kafka write all the time, and one node goes back in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

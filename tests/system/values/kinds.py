@@ -3,8 +3,6 @@
 Nothing here uses distlog: the oracle is the value that was drawn.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -4,8 +4,6 @@ A trial writes some rows, exports them, changes the types of some columns, and w
 Then it reads all rows by every way out.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

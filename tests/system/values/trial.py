@@ -1,7 +1,5 @@
 """Sends drawn values through one way in and all ways out, with a change of schema in between."""
 
-from __future__ import annotations
-
 from datetime import date
 
 from distlog.errors import DistlogError

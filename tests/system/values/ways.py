@@ -1,7 +1,5 @@
 """Every way by which a value enters a topic or leaves it, as users call them."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import io

@@ -1,7 +1,5 @@
 """A large field is cut out of a message, or added to it, as protobuf itself would do it."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.message import DecodeError
 from hypothesis import given

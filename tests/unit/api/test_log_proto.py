@@ -1,7 +1,5 @@
 """The proto file: its generated code is up to date, and the wire format never changes meaning."""
 
-from __future__ import annotations
-
 import importlib.util
 from pathlib import Path
 from types import ModuleType

@@ -1,7 +1,5 @@
 """The error table: the status that a caller gets, from which the client raises the same error."""
 
-from __future__ import annotations
-
 import dataclasses
 import typing
 from typing import Any

@@ -1,7 +1,5 @@
 """A busy event loop keeps up with gRPC's wake-ups."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque

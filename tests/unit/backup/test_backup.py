@@ -4,8 +4,6 @@ A real node gives two backups once.
 Tests copy them to their own store, or replay one as the responses of a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The limits of concurrent transfers, and what a failure or an interruption leaves."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Addresses as text, and back."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.base.addresses import address_text, far_end_text, host_and_port

@@ -1,7 +1,5 @@
 """The contract of both disks, and the faults that only the simulated one has."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

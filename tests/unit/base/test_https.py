@@ -1,7 +1,5 @@
 """Each HTTPS client of distlog accepts the same certificates."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import threading

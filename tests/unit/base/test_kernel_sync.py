@@ -1,7 +1,5 @@
 """Syncs by the real kernel: each one happens, and its completion or failure is reported once."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -3,8 +3,6 @@
 `make test-stores` runs the tests with `store_url` for each provider.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Paced removal frees a file in steps, and never takes data from another user of the file."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

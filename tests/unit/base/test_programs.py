@@ -1,7 +1,5 @@
 """A node's child programs, as real processes: their output, their exit, and their cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -3,8 +3,6 @@
 It never claims space that it lacks.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """S3 servers that are busy, slow, silent or limited, and the environment of the client."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

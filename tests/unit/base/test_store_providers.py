@@ -1,7 +1,5 @@
 """The options and errors of each provider.  No test here makes a client or sends a request."""
 
-from __future__ import annotations
-
 import json
 import sys
 import traceback

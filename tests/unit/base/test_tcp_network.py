@@ -1,7 +1,5 @@
 """The real network."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

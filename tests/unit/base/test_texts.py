@@ -1,7 +1,5 @@
 """Text files in common encodings are decoded, and others are refused with a remedy."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.base.texts import decode_text

@@ -1,7 +1,5 @@
 """Fixtures for CLI tests: sample directories, and an environment without distlog's variables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

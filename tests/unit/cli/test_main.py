@@ -1,7 +1,5 @@
 """Command dispatch, and one-line errors that give the problem and the remedy."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import os

@@ -1,7 +1,5 @@
 """`distlog serve` takes its flags from the settings table, and reports errors before any change."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Cancels the tasks of a client, as some frameworks do."""
 
-from __future__ import annotations
-
 import asyncio
 
 

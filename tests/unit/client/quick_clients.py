@@ -1,7 +1,5 @@
 """Clients and producers for tests, with short timeouts and retry delays."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Related calls take the same forms of an argument, and name an argument of a wrong type."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta

@@ -3,8 +3,6 @@
 No caller may hang afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

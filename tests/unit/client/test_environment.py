@@ -1,7 +1,5 @@
 """`from distlog import Client`, and a `Client()` that finds its cluster by itself."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

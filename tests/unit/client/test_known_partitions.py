@@ -1,7 +1,5 @@
 """A call without `partition=` never uses an offset in another partition than its own."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every way to write and read keeps tombstones, null headers and a record's own time."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from pathlib import Path

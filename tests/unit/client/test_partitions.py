@@ -3,8 +3,6 @@
 Callers may ignore the partitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import pickle

@@ -1,7 +1,5 @@
 """Errors and returned values survive pickle, as pools of processes need."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import pickle

@@ -1,7 +1,5 @@
 """The calls for quotas at a leader that does not know them."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.errors import UpgradeNeeded

@@ -1,7 +1,5 @@
 """The client's side of TLS on both channels: renewed files, and the names of a node."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 It also finds offsets by time.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

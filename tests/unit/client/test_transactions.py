@@ -1,7 +1,5 @@
 """Python's transactions: contents, limits, and an exactly-once consumer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """The client refuses invalid calls before it sends anything, and its errors say how to fix them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The cache of archived batches on a queue leader's disk."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

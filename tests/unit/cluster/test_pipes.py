@@ -1,7 +1,5 @@
 """Pipes share a connection fairly and within their limits.  The tests deliver the frames."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """librdkafka logs in at our own Kafka port, and each mistake gets its own error."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor

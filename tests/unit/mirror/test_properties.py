@@ -1,7 +1,5 @@
 """The file of --source-config, as people and Java's tools write it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

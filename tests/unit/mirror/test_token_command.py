@@ -1,7 +1,5 @@
 """The command of --source-token-command: when it runs, and how it fails."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The cleaner's child process yields the same steps as the cleaner, and reports its failures."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The configuration: three sources, one table, nothing ignored, and errors with key and remedy."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

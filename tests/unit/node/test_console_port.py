@@ -1,7 +1,5 @@
 """When a node opens its console's port."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

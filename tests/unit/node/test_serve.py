@@ -1,7 +1,5 @@
 """A node as a process: its limits stay consistent under any settings."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable

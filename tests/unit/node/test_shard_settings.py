@@ -1,7 +1,5 @@
 """The flags of shards."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.errors import ConfigurationInvalid

@@ -1,7 +1,5 @@
 """The texts by which shards compare their flags."""
 
-from __future__ import annotations
-
 import dataclasses
 from types import SimpleNamespace
 

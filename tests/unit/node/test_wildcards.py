@@ -1,7 +1,5 @@
 """Both wildcards mean every address of the machine, on each of a node's ports."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Repairs keep every record that they do not serve, and `inspect` prints it."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

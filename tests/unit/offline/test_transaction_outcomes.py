@@ -3,8 +3,6 @@
 It also shows atomic commands.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """After a power cut at any point, verify finds no fault in a node's acknowledged data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """Blocks are stored exactly as framed, and inconsistent ones are refused."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

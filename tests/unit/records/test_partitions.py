@@ -1,7 +1,5 @@
 """Names of logs, and the partitions of keys."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

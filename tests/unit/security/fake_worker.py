@@ -1,7 +1,5 @@
 """A fake of the worker that hashes passwords."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The gRPC and Kafka calls of each operation, and a node that receives them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

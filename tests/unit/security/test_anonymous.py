@@ -1,7 +1,5 @@
 """With TLS, an anonymous client gets only the calls that need no permission."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

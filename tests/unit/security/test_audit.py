@@ -1,7 +1,5 @@
 """The audit log: its lines and files, floods, and failing disks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import stat

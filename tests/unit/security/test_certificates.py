@@ -1,7 +1,5 @@
 """Errors about certificate files name the problem, the flag and the path, never the contents."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import os

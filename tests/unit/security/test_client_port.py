@@ -1,7 +1,5 @@
 """The client port over TLS: which clients connect, their subjects, and the others' errors."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable

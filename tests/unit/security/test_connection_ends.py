@@ -1,7 +1,5 @@
 """A connection ends with its certificate or its authority, at every port, and no other does."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import math

@@ -1,7 +1,5 @@
 """A denial wins over every permission, under each name of a caller."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.errors import ConfigurationInvalid, InvalidRequest

@@ -1,7 +1,5 @@
 """The enforcer: the meaning of rules, prefiltering them for Casbin, and the decision cache."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

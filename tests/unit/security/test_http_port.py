@@ -1,7 +1,5 @@
 """The monitoring port with TLS: only pages that name topics and nodes need a certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

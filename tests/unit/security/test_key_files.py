@@ -1,7 +1,5 @@
 """Reading secret files.  Errors never show the secret."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

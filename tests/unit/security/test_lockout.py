@@ -1,7 +1,5 @@
 """A node warns once when no administrator can log in with a password."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Passwords: stored credentials and logins."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

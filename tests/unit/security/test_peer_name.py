@@ -1,7 +1,5 @@
 """How a certificate identifies its holder as a particular node."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.security.peer_name import peer_name_problem

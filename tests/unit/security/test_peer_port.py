@@ -1,7 +1,5 @@
 """The peer port over TLS admits only this cluster's nodes, and both ends log each refusal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

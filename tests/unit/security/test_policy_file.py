@@ -1,7 +1,5 @@
 """Policy files: parsing, errors with line numbers, and reloading."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

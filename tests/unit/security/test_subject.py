@@ -1,7 +1,5 @@
 """Deriving the caller's subject from gRPC's view of its certificate."""
 
-from __future__ import annotations
-
 import sys
 from unicodedata import ucd_3_2_0
 

@@ -1,7 +1,5 @@
 """A process's certificates: renewal at run time, refusal of bad renewals, and expiry warnings."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import time

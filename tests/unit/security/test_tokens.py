@@ -3,8 +3,6 @@
 The table of bad tokens runs at real ports, in tests/system/security/test_tokens.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Rules and quotas that can match nobody are refused, or cause a warning."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Rules find a certificate by the name that Kafka gives it."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

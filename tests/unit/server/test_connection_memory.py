@@ -1,7 +1,5 @@
 """A connection's memory is counted while it is open, and freed without the garbage collector."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -1,7 +1,5 @@
 """The rules by which the console and `distlog doctor` judge a cluster."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -3,8 +3,6 @@
 The node's wall clock moves only when a test moves it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The checkpoint's format, and its atomic replacement under crashes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The commands of a compaction pass, and the batches that the cleaner writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """The encoding of entries.  It is replicated and stored, so it must never change."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

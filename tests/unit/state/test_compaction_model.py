@@ -3,8 +3,6 @@
 This holds under random appends, transactions, passes, trims, crashes and copies.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

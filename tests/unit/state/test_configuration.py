@@ -1,7 +1,5 @@
 """Nodes that saw the same directories form the same cluster, and no others do."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

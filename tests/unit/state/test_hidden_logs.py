@@ -1,7 +1,5 @@
 """Hidden logs in checkpoints, after crashes, and when they are trimmed or deleted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

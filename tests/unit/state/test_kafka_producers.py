@@ -1,7 +1,5 @@
 """The Kafka producer table is deterministic and bounded, and makes any retry write exactly once."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from random import Random

@@ -1,7 +1,5 @@
 """A start and a close wait for no series of syncs, however many logs have changed."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.state.commands import CreateTopic

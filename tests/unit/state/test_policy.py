@@ -1,7 +1,5 @@
 """The replicated policy: refused changes, effects of changes, restarts and checkpoints."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

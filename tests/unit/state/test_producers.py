@@ -1,7 +1,5 @@
 """The producer table is deterministic and bounded, and makes any retry write exactly once."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

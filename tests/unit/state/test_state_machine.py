@@ -1,7 +1,5 @@
 """Applying entries gives the same result on every node and after a restart, and never raises."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The state machine's files: a checkpoint decides what is deleted, and what a restart truncates."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

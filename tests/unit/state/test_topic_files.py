@@ -1,7 +1,5 @@
 """File operations of topics: the event loop never waits for the disk, and checkpoints sync."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """Topic settings change atomically and survive restarts, and all nodes roll segments alike."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

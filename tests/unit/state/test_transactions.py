@@ -1,7 +1,5 @@
 """The replicated state of transactions: fencing, outcomes, staged offsets, aborts and limits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from random import Random

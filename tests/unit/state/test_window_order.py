@@ -1,7 +1,5 @@
 """The windows of Kafka producers have the order of 0.7.0, and a change costs only its own rows."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

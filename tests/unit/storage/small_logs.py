@@ -1,7 +1,5 @@
 """Builds and reads logs with small segments."""
 
-from __future__ import annotations
-
 from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.log_mark import LogMark

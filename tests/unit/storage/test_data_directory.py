@@ -3,8 +3,6 @@
 Anything else is refused, and changes nothing.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """docs/change/formats.md matches the code: its example is true, and its tables name every byte."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

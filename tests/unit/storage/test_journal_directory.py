@@ -1,7 +1,5 @@
 """Every way in which a data directory and its journal directory can disagree."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from random import Random

@@ -3,8 +3,6 @@
 It still works if producers write old timestamps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -3,8 +3,6 @@
 Any state after a crash passes, and another log's mark fails.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.records.block import Block

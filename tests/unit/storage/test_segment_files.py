@@ -1,7 +1,5 @@
 """Store, index, batch table and segment behave alike on the real disk and the simulated disk."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """A read of one record uses the index, and trusts only the checksum of its batch."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 

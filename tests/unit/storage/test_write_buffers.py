@@ -1,7 +1,5 @@
 """Small batches of a busy node wait in memory, and neither readers nor synced files can tell."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

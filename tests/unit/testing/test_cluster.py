@@ -1,7 +1,5 @@
 """The test nodes leave nothing behind, and report why they fail to start."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

@@ -1,7 +1,5 @@
 """distlog's pytest fixtures, used as another project would use them."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

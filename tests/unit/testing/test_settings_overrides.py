@@ -1,7 +1,5 @@
 """Each test gets nodes with the `distlog_settings` that it sees, whichever tests ran before it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

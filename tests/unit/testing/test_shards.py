@@ -1,7 +1,5 @@
 """The fixtures start shards."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog import SyncClient, testing

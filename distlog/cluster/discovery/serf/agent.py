@@ -12,8 +12,6 @@ is not the agent, and the node leaves that program alone.  Every end of the agen
 even with exit status 0: an agent exits with that status if its name is taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -8,8 +8,6 @@ A request that has timed out stays registered until its response arrives, so tha
 not mistake the late response for the response to another request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

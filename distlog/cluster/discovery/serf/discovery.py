@@ -13,8 +13,6 @@ join of an absent member takes ten seconds.
 While there is no agent, the view stays as it is, and the view's age grows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 Clients never see these errors.  The node stops updating its view of the other nodes, and logs why.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from distlog.errors import DistlogError

@@ -1,7 +1,5 @@
 """Converts the members of the gossip to the nodes of this cluster, each in its latest run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations

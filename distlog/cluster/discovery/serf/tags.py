@@ -8,8 +8,6 @@ An empty value has no tag.  All names begin with "distlog.", because an agent ma
 and the gossip may have members that are not nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum

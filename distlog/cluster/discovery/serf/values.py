@@ -3,8 +3,6 @@
 Each `*_of` raises MalformedResponse for an invalid answer.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass

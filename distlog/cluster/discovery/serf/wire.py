@@ -10,8 +10,6 @@ for a header can never recover.  So the decoder asks after every header whether 
 an impossible answer ends the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The entry node of a relayed call: passes messages between a client and the node that it names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The first and the last message of a relayed call.  Later versions may append fields."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Annotated

@@ -4,8 +4,6 @@ The target checks passwords and tokens itself.  It believes the entry only about
 certificate, address and encryption: a member can change the replicated state anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

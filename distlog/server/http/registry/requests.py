@@ -3,8 +3,6 @@
 Unknown parameters and fields are ignored.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """The routes that list users, rules, and the caller's rights."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec import UNSET

@@ -3,8 +3,6 @@
 An export is a stream, so neither the node nor the browser holds more than one step of records.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence

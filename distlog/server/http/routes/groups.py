@@ -1,7 +1,5 @@
 """The routes about consumer groups.  Each is one gRPC call at the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -4,8 +4,6 @@ A search takes one step for each request, partition after partition.  The cursor
 state, so the node keeps nothing, a search stops when its client does, and any node can continue it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import codecs

@@ -4,8 +4,6 @@ The id of an event is the topic's id and the next offset of each partition, so a
 any node without a gap or a repeat.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

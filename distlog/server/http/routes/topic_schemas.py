@@ -4,8 +4,6 @@ A topic has no schema of its own.  By convention its schemas are in the subjects
 TOPIC-value, but producers may name their subjects otherwise.  So the newest records count too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 from collections.abc import Iterable

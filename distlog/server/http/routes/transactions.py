@@ -1,7 +1,5 @@
 """The routes about the open transactions of Kafka producers.  They are gRPC calls at the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

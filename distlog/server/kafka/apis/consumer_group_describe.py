@@ -3,8 +3,6 @@
 Any other group gets GROUP_ID_NOT_FOUND, after which admin clients send DescribeGroups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from itertools import groupby
 

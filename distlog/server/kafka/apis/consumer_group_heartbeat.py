@@ -3,8 +3,6 @@
 A member sends this request to join its group, to stay in it, and to leave it.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 
 from distlog.errors import DistlogError, GroupProtocolMismatch, NotAuthorized

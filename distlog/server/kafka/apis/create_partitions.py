@@ -1,7 +1,5 @@
 """CreatePartitions: adds partitions to topics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

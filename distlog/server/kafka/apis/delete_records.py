@@ -1,7 +1,5 @@
 """DeleteRecords: trims partitions, if their topic's cleanup policy has `delete`."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from distlog.errors import DistlogError, NoLeader, OutcomeUnknown

@@ -1,7 +1,5 @@
 """DeleteTopics, by name or by UUID."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from distlog.errors import DistlogError

@@ -3,8 +3,6 @@
 The response tells no more than gRPC's GetServers, so the request needs no permission.
 """
 
-from __future__ import annotations
-
 from distlog.base.shard_roles import CONTROLLER
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext

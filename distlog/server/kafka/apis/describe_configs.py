@@ -1,7 +1,5 @@
 """DescribeConfigs: the settings of topics, groups and nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache, partial
 

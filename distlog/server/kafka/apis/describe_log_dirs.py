@@ -3,8 +3,6 @@
 The response names every topic, so the request needs a permission for the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Any node of the partition's shard answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ The offsets in the response are Raft indexes of the journal.
 Every node describes shard 0, which does the work of Kafka's controllers.
 """
 
-from __future__ import annotations
-
 from distlog.base.addresses import host_and_port
 from distlog.cluster.shards.controller_facts import Quorum, QuorumMember
 from distlog.errors import DistlogError

@@ -1,7 +1,5 @@
 """DescribeTopicPartitions: the topics in the order of their names, in pages."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from distlog.records.kafka.header import leader_epoch

@@ -1,7 +1,5 @@
 """ListTransactions and DescribeTransactions: how Kafka's tools and Flink find transactions."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import groupby
 from operator import attrgetter

@@ -4,8 +4,6 @@ The leader of a shard is the first replica of its partitions, which Kafka calls 
 leader.  Raft elects a missing leader by itself, and never one that lacks records.
 """
 
-from __future__ import annotations
-
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import merged, paced

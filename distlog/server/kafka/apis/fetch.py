@@ -17,8 +17,6 @@ Every request belongs to a session, and reads only its due partitions (`fetch_se
 For partitions in which its client is behind, it waits for a turn (`backlog_turns.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Hashable, Iterable

@@ -3,8 +3,6 @@
 gRPC's GetServers names the leader too, so this request needs no permission.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.base.shard_roles import CONTROLLER

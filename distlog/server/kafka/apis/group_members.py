@@ -4,8 +4,6 @@ A JoinGroup waits for the other members, and a SyncGroup for the member that ass
 That may take minutes, and delays only the connection of the request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext, suppress

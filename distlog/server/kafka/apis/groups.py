@@ -1,7 +1,5 @@
 """ListGroups, DescribeGroups and DeleteGroups: administration of consumer and share groups."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -4,8 +4,6 @@ A non-transactional producer always gets a new producer id, since its client ask
 losing its state.
 """
 
-from __future__ import annotations
-
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up, write_deadline

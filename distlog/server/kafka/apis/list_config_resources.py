@@ -1,7 +1,5 @@
 """ListConfigResources: all topics, nodes and share groups, and other groups with settings."""
 
-from __future__ import annotations
-
 from distlog.errors import DistlogError, ShardUnavailable
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext

@@ -1,7 +1,5 @@
 """ListOffsets: finds the offset of the start of a partition, of its end, or of a time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial

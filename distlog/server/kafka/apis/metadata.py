@@ -1,7 +1,5 @@
 """Metadata: the brokers, the topics, and their leader."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import cache, partial

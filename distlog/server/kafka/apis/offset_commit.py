@@ -3,8 +3,6 @@
 Commits are pipelined like Produce: they begin as they arrive, and wait for the majority together.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import lru_cache

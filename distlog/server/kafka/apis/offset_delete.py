@@ -1,7 +1,5 @@
 """OffsetDelete: removes committed offsets of a group."""
 
-from __future__ import annotations
-
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation

@@ -7,8 +7,6 @@ Followers answer too, because librdkafka cannot recover from NOT_COORDINATOR: it
 crashes the process (its issue 5040), and its consumer stalls (5586).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple

@@ -8,8 +8,6 @@ A restore or a recovery does lose records.  Epochs from before that event get th
 that a running consumer goes back, and reads the new records that took the offsets of lost records.
 """
 
-from __future__ import annotations
-
 from distlog.errors import DistlogError
 from distlog.records.kafka.header import leader_epoch
 from distlog.records.partitions import TopicPartition

@@ -1,7 +1,5 @@
 """DescribeClientQuotas and AlterClientQuotas: read and change the quotas of the cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -13,8 +13,6 @@ After version 0 of SaslHandshake, both sides send *bare* messages, without a hea
 adds a header to each bare message, so that it takes the same path as a SaslAuthenticate request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 

@@ -11,8 +11,6 @@ Only shard 0 gets heartbeats.  A data shard admits a member at its first fetch, 
 that shard 0 has added to the queue.  The member then lives as long as its share session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from bisect import bisect_left, bisect_right

@@ -3,8 +3,6 @@
 Any other group gets GROUP_ID_NOT_FOUND.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 

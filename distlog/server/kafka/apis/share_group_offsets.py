@@ -3,8 +3,6 @@
 The offset of a share group in a partition is where the queue's unfinished records begin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ and refuses it like a Kafka broker on which the feature is off.  The APIs of adm
 such stub, because admin clients fail by themselves if an API is missing.
 """
 
-from __future__ import annotations
-
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Api, Request

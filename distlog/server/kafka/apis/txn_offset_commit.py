@@ -1,7 +1,5 @@
 """TxnOffsetCommit: stages the offsets of a consumer group in a producer's open transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distlog.cluster.coordinators.group_offsets import NewOffset

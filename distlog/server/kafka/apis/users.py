@@ -1,7 +1,5 @@
 """DescribeUserScramCredentials and AlterUserScramCredentials: read and change the users."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The gate checks Kafka requests like gRPC calls, for the same subjects: the user 
 or else the name in the client's certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The state that all connections and handlers of a Kafka port share."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, defaultdict

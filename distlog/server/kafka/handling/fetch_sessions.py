@@ -13,8 +13,6 @@ There are two kinds of sessions:
   the client knows nothing of, and NumPy compares each request with the previous request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The limits of the Kafka port, in one table."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 KIB = 1 << 10

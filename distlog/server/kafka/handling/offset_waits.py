@@ -6,8 +6,6 @@ it never opens.  It tries again only when the state of some connection changes
 first AddOffsetsToTxn of a connection, the node closes that connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.server.kafka.handling.caller import Caller

@@ -7,8 +7,6 @@ A short name can stand for a large response, such as the name of a topic with 10
 handlers merge repeated names.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from typing import Any

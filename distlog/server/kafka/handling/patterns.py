@@ -3,8 +3,6 @@
 RE2 matches in linear time and bounded memory, and Kafka specifies its syntax.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

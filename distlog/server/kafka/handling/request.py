@@ -1,7 +1,5 @@
 """An API with its handler, and one request from its header to its response."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence

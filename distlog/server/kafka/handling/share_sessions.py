@@ -6,8 +6,6 @@ it.  Ending a session releases the member's locks.  Followers keep sessions too,
 send the client to the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -14,8 +14,6 @@ A client's token renewal is queued behind the requests that the client has sent 
 renewal is due, those requests pass on credit, and the client pays for them after its login.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -13,8 +13,6 @@ or loses more than the client asked for.  If a client asks for a finer permissio
 can express, the error says what to do instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from enum import IntEnum
 from shlex import quote

@@ -1,7 +1,5 @@
 """The operations that a client may do, as the bit fields that Kafka's admin clients show."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 

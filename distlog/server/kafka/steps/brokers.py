@@ -8,8 +8,6 @@ factor says, because tools compare the number of replicas with the factor.
 A cluster without shards is shard 0.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

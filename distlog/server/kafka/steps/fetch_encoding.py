@@ -3,8 +3,6 @@
 Unlike the general codec, this module makes no object for each partition, and copies no large batch.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from functools import cache

@@ -9,8 +9,6 @@ errors.  Logs hold only committed records, so no node serves a record that can d
 epochs do not matter.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ If a client asks for a topic that does not exist, and may create it, the node cr
 Kafka does by default.  A follower asks the leader to create the topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 

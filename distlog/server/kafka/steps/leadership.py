@@ -1,7 +1,5 @@
 """Answers that a node may send only after it has confirmed that it leads, or is up to date."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from distlog.errors import DistlogError, GroupMemberUnknown

@@ -10,8 +10,6 @@ transactions, and the producer keeps the answer for later transactions.  So ever
 if the cluster may have transactions.
 """
 
-from __future__ import annotations
-
 import re
 
 from distlog.base.shard_roles import CONTROLLER

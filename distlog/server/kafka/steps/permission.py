@@ -1,7 +1,5 @@
 """Checks the names and the permissions in a request, before the node looks for the topics."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Shows queues to `distlog mirror`, as the offsets of special groups (state/queues/copies.py)."""
 
-from __future__ import annotations
-
 import json
 
 from distlog.records.partitions import TopicPartition

@@ -5,8 +5,6 @@ So a refusal is stored in the request.  The handler gets it from `Request.check_
 shared steps `check_group`, `permission_code`, `confirm_coordinator` and `confirm_groups` call.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import replace
 from typing import Any

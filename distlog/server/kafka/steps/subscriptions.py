@@ -4,8 +4,6 @@ A subscription covers the topics that it names, and the readable topics that mat
 expression.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Changes a topic at any node, with the permission check, the time limit and the audit log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

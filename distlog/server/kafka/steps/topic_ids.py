@@ -5,8 +5,6 @@ cluster's id, followed by the number that the cluster gave the topic.  Numbers a
 a topic that is created again gets a new UUID.  Every node computes UUIDs, and no node stores them.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from hashlib import sha256
 

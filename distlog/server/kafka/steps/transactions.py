@@ -1,7 +1,5 @@
 """Steps for all requests of transactional producers: permission, time limit and error codes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from distlog.base.shard_roles import CONTROLLER

@@ -11,8 +11,6 @@ the number of array elements.  It accepts what Kafka's clients send in practice:
 array or null bytes as empty, and ignores bytes after the last field.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache

@@ -6,8 +6,6 @@ request: a client that creates a topic looks for the *controller*, and a client 
 producer id looks for a *coordinator*.  Both are usually the leader of the cluster.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 

@@ -3,8 +3,6 @@
 `messages/` holds the declarations, and `codec.py` reads and writes messages according to them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Valid and invalid trace contexts."""
 
-from __future__ import annotations
-
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 SPAN_ID = "00f067aa0ba902b7"
 SAMPLED = f"00-{TRACE_ID}-{SPAN_ID}-01"

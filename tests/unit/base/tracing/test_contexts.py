@@ -1,7 +1,5 @@
 """Parsing incoming trace contexts.  Without an SDK, nothing is recorded."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Span export is bounded and counted, and never delays the event loop or a stop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Sequence

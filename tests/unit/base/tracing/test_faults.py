@@ -1,7 +1,5 @@
 """Traces while nodes fail: every span ends once with an outcome, and none stays open forever."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -5,8 +5,6 @@ So the tests use two kinds of providers: the SDK with faulty parts, where either
 error, and providers that let every error through, where distlog must.
 """
 
-from __future__ import annotations
-
 import logging
 
 import pytest

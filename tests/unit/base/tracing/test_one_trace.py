@@ -1,7 +1,5 @@
 """One produce gives one trace across the client and all three nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -3,8 +3,6 @@
 The process works either way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """OpenTelemetry's standard variables: tracing does only what they ask for, and is off otherwise."""
 
-from __future__ import annotations
-
 import pytest
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 

@@ -1,7 +1,5 @@
 """Three real nodes in one process, each with its own SDK tracer, and their recorded spans."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

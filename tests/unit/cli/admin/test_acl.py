@@ -1,7 +1,5 @@
 """`distlog acl`: the rules it sends, its output, and the arguments it refuses before connecting."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

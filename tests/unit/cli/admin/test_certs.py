@@ -1,7 +1,5 @@
 """`distlog certs` creates all files needed to try TLS, and overwrites nothing by accident."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

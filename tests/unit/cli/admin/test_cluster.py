@@ -1,7 +1,5 @@
 """`distlog cluster`: each node's own status, unreachable nodes, and membership changes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

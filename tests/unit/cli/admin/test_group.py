@@ -1,7 +1,5 @@
 """`distlog group` and `distlog consume --group`, with a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

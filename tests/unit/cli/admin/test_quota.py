@@ -1,7 +1,5 @@
 """`distlog quota`, and the methods of the client behind it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

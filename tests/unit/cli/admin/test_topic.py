@@ -1,7 +1,5 @@
 """`distlog topic`: its requests, its output, and its confirmations."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """`distlog user`: password sources, and adding and removing users."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """`distlog cluster wait` relies on each node's own status."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import dataclasses

@@ -1,7 +1,5 @@
 """The messages of `distlog backup` and `distlog restore` about the location of the backups."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

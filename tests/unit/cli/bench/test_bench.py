@@ -1,7 +1,5 @@
 """`distlog bench` on a fake cluster: its load, its output, and when it stops."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

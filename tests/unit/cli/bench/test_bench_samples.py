@@ -1,7 +1,5 @@
 """Benchmark samples: which ones count, when a run ends, and the resulting figures."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -3,8 +3,6 @@
 Without a terminal they require --yes.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from pathlib import Path

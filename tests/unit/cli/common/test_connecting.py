@@ -1,7 +1,5 @@
 """The messages that a command prints while it waits for the cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The standard output of a command: every byte arrives, or the command fails."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

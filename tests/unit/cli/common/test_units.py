@@ -1,7 +1,5 @@
 """Parsing and formatting sizes, ages and times."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A refreshing view fits its terminal."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 

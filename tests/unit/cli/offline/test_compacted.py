@@ -1,7 +1,5 @@
 """`distlog verify` and `distlog inspect` show the hidden logs of a compacted partition."""
 
-from __future__ import annotations
-
 from itertools import islice
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """`distlog verify --compare`: equal, different and incomparable directories."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

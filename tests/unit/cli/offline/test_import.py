@@ -1,7 +1,5 @@
 """`distlog import` turns a legacy directory into a node's data directory."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """`distlog verify` and `distlog inspect` show every partition of a topic."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

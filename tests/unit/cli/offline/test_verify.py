@@ -1,7 +1,5 @@
 """`distlog verify` reports faults with their remedies, and changes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,7 +1,5 @@
 """`distlog verify` checks a topic's `synced` file against the checkpoint."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """`distlog consume` prints the log byte for byte and stops at its end."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Windows text files are converted, however their bytes are chunked.  Other input is unchanged."""
 
-from __future__ import annotations
-
 import codecs
 
 import pytest

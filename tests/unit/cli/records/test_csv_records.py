@@ -1,7 +1,5 @@
 """CSV files as people and programs save them are read correctly, or refused before any record."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -3,8 +3,6 @@
 Importing Arrow and DuckDB is slow, so each test imports them only when it runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

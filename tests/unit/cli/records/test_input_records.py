@@ -1,7 +1,5 @@
 """Parsing input lines into records: keys and values, and the JSON of `distlog consume`."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.cli.records import produce

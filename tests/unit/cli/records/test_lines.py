@@ -1,7 +1,5 @@
 """One record a line, byte for byte, however the bytes arrive."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

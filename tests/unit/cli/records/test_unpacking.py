@@ -1,7 +1,5 @@
 """`distlog produce` unpacks gzip, and writes no pieces of a binary file."""
 
-from __future__ import annotations
-
 import asyncio
 import bz2
 import gzip

@@ -1,7 +1,5 @@
 """Consuming whole batches: passing them on unchanged, checking, skipping and reading ahead."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """A consumer: every record once and in order, from whichever node still answers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Consumers return each record between gaps once, and their positions and commits reach the end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Small batches travel in runs, and programs get the same as if each had come alone."""
 
-from __future__ import annotations
-
 import tracemalloc
 from dataclasses import replace
 from itertools import islice

@@ -1,7 +1,5 @@
 """A consumer starts and ends at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 The tests import these slow libraries themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -6,8 +6,6 @@ For exits that end the process:
     python -m tests.unit.client.groups.exits KIND ADDRESS_OR_DIRECTORY TOPIC EXIT
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """The table of exits in docs/reference/groups.md: every row and note, for each kind of client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

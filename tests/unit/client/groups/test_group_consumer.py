@@ -3,8 +3,6 @@
 The tests show who reads what, when a record counts as processed, and what a crash repeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A group makes progress however its members spend their time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ Each of several threads starts one worker after the other, until one of them rep
 left to read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

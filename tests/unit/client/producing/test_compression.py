@@ -1,7 +1,5 @@
 """`producer(compression=...)` saves bytes on wire and disk, and changes no record."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`produce(..., expected_offset=...)` writes only if no other writer came first, despite faults."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A producer keeps about one second of the cluster's throughput in flight."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,7 +1,5 @@
 """Records with a key go where Kafka's clients send them."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from hypothesis import given

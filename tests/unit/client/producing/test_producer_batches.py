@@ -1,7 +1,5 @@
 """A producer's memory limit and batching."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

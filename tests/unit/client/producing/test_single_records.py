@@ -1,7 +1,5 @@
 """Concurrent calls of `Client.produce` share blocks, and each gets the result of its own record."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """`Client.produce` writes each record once, and its errors say whether the record was written."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -3,8 +3,6 @@
 Each block is sent in order and unchanged, and is acknowledged once.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

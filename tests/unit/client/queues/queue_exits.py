@@ -7,8 +7,6 @@ For exits that end the process:
     python -m tests.unit.client.queues.queue_exits KIND STYLE ADDRESS TOPIC EXIT
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Delayed jobs: every way to write one, and the refusals of the client and of the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

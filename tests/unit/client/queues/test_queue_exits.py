@@ -1,7 +1,5 @@
 """The table of exits in docs/reference/queues.md: no row loses a job, for any kind of worker."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

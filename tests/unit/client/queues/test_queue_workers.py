@@ -1,7 +1,5 @@
 """Workers of queues at a real node: outcomes, concurrency, locks, time limits and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -3,8 +3,6 @@
 A reader of the table's changes ends with the same contents.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tables as programs use them, with and without `async`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 Existing connections can die silently while new ones work, and the line can be slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """A DNS server that returns the IPv4 addresses set by the test, and nothing for other names."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The client opens enough connections to a node, and soon replaces dead ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 The client's next write must not hide that refusal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

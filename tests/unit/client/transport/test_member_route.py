@@ -1,7 +1,5 @@
 """The client proves advertised addresses, and reaches the other members through an entry."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

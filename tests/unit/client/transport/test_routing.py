@@ -1,7 +1,5 @@
 """Leader lookup and single reads, with correct hints, wrong hints and silent nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The stream that carries blocks: each call gets its own response, a refusal, or nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The client logs why a call is waiting."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

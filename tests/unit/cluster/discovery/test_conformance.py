@@ -1,7 +1,5 @@
 """The conformance suite: the same scenarios for each discovery backend, within its capabilities."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path

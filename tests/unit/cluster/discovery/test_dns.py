@@ -1,7 +1,5 @@
 """DNS discovery, with failures of the name server and of the addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Gossip on its own: invalid bytes, message order, and timing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from random import Random

@@ -3,8 +3,6 @@
 It proposes none twice, none without effect, and none after losing leadership.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import Future
 from collections.abc import Callable, Iterator

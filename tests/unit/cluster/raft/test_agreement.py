@@ -3,8 +3,6 @@
 They do so despite late, lost and duplicate messages, crashes and wiped disks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from random import Random

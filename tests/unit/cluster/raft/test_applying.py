@@ -1,7 +1,5 @@
 """How much a voter applies in one step before it yields."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.cluster.raft.voter import APPLY_SIZE_MAX, APPLY_TIME_MAX_S

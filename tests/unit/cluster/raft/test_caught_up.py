@@ -1,7 +1,5 @@
 """When a leader considers a learner caught up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

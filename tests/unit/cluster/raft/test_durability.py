@@ -1,7 +1,5 @@
 """With durability OS, entries are acknowledged once written, but terms and votes once synced."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.cluster.raft.messages import AppendReply, Message, VoteReply, VoteRequest

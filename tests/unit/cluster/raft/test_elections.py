@@ -1,7 +1,5 @@
 """When a voter may campaign: pre-vote, lost connections, terms, and a leader without a majority."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

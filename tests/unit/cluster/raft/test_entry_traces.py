@@ -1,7 +1,5 @@
 """Tracing of entries: every span ends, whatever happens to its entry, and spans are bounded."""
 
-from __future__ import annotations
-
 from distlog.cluster.raft.entry_traces import (
     DISCONNECTED,
     ENTRY_COUNT_MAX,

@@ -3,8 +3,6 @@
 The voter is notified, stays quiet, and gets entries again after a snapshot.
 """
 
-from __future__ import annotations
-
 from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.raft.messages import CheckpointNeeded
 from tests.support.voters import Voters, directory_of

@@ -3,8 +3,6 @@
 A slow voter delays no other voter, and a paused voter catches up without excess traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import statistics

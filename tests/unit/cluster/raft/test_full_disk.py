@@ -3,8 +3,6 @@
 The cluster continues, and the voter catches up when it has space.
 """
 
-from __future__ import annotations
-
 from distlog.cluster.raft.messages import AppendEntries, AppendReply
 from tests.support.voters import Voters
 

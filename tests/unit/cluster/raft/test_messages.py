@@ -1,7 +1,5 @@
 """Consensus messages round-trip, and invalid ones are refused."""
 
-from __future__ import annotations
-
 import pickle
 import typing
 from random import Random

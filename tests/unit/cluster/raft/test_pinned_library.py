@@ -1,7 +1,5 @@
 """Only the published sources of the pinned library are run."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from time import perf_counter

@@ -3,8 +3,6 @@
 The schedule is harmless with the rule, and harmful without it.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Read index: every read ends, and none succeeds without a majority."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Leadership transfer: the target catches up and then campaigns, and the caller gets the result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Admission of proposals while others are in flight."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 

@@ -1,7 +1,5 @@
 """The inbox is limited by count and by size, and drops the messages of a lost peer."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.cluster.raft.messages import VoteReply

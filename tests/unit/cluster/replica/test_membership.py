@@ -4,8 +4,6 @@ Each scenario runs here with all rules.
 The simulation's ablation.py runs it without the rule that it tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

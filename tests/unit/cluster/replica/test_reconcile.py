@@ -3,8 +3,6 @@
 test_reconcile_schedules.py runs whole schedules.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -7,8 +7,6 @@ A change commits at once if a majority of the voters is up.
 A node answers two seconds after its start, and discovery detects a failure after six.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 

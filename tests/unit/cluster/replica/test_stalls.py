@@ -1,7 +1,5 @@
 """Event loop stalls are counted once, attributed to their cause, and logged at a limited rate."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

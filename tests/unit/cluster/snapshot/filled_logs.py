@@ -1,7 +1,5 @@
 """A log with several segments, for the snapshot tests."""
 
-from __future__ import annotations
-
 from random import Random
 
 from distlog.records.block import Block

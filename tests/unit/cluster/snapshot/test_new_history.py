@@ -1,7 +1,5 @@
 """The state with which a new history begins.  test_lost_history.py has real clients."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

@@ -3,8 +3,6 @@
 The tests cover the source's responses and rate limit, and how the requester handles the responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Splits and damages the bytes of a connection."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 

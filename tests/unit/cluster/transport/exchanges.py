@@ -1,7 +1,5 @@
 """Both ends of one connection, without a network."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from distlog.cluster.transport.connection import Event, PeerConnection, encode_message

@@ -1,7 +1,5 @@
 """A raw client of the peer port that is not a PeerNetwork."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -3,8 +3,6 @@
 No input can do more than close the connection.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ Each node labels its messages with the period and numbers them.
 Each period of a receiver must hold a prefix of one period of the sender, and no period twice.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """How often a peer is dialled, and how failures are logged."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

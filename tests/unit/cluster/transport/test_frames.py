@@ -1,7 +1,5 @@
 """The frame format, and the handling of malformed frames."""
 
-from __future__ import annotations
-
 import tracemalloc
 from itertools import cycle
 

@@ -1,7 +1,5 @@
 """The handshake messages: their bytes, their validation, and which nodes can be peers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Peers that join, leave and move at run time, and two processes with one identity."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.peer_nodes import PORT, PeerNode, World, simulate

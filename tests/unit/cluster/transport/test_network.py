@@ -3,8 +3,6 @@
 Frames arrive in order.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

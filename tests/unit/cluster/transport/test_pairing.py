@@ -1,7 +1,5 @@
 """How two nodes choose one of their connections."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from distlog.cluster.transport.handshake import Greeting

@@ -1,7 +1,5 @@
 """Unwanted peers are refused with a reason, counted and logged, and do not affect members."""
 
-from __future__ import annotations
-
 import logging
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Non-urgent frames wake no node, arrive in time, and delay no other frame."""
 
-from __future__ import annotations
-
 from distlog.cluster.transport.limits import Channel, PeerLimits
 from tests.support.peer_nodes import World, simulate
 from tests.support.running import run_by

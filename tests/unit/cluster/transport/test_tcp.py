@@ -1,7 +1,5 @@
 """Two PeerNetworks over real TCP."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from random import Random

@@ -1,7 +1,5 @@
 """In-process calls end in the same ways as gRPC calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """An embedded log has a node's files and the client's API, and uses no network."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

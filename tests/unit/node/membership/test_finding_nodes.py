@@ -3,8 +3,6 @@
 Each node queries all addresses, and dials the nodes that it needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from random import Random

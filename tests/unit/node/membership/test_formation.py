@@ -1,7 +1,5 @@
 """A fixed set forms a cluster once, with all its nodes, and never with a replaced directory."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

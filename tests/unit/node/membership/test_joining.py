@@ -1,7 +1,5 @@
 """A joining node finds the members: it queries, greets, and retries with backoff."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The simulation's test_reconcile.py covers whole clusters.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """How a node uses the discovery view: to choose join addresses, and to locate members."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from dataclasses import replace

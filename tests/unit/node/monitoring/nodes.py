@@ -1,7 +1,5 @@
 """Three nodes on virtual time, each with a monitor, and access to their HTTP pages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What a node reports while it replaces its state by a copied checkpoint."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.short_journals import copies_of, left_behind, simulated

@@ -1,7 +1,5 @@
 """The alert rules and the dashboard use only existing metrics, and each alert has a runbook."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """/livez and /readyz in every state: one test for each row in the manual's table."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Which names the monitoring port takes in `Host`."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

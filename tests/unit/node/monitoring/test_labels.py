@@ -1,7 +1,5 @@
 """Which groups and queues get their own series."""
 
-from __future__ import annotations
-
 from distlog.node.monitoring.collector import QueueSample
 from distlog.node.monitoring.labels import LABEL_COUNT_MAX, RECENT_MS, Candidate, labelled
 

@@ -1,7 +1,5 @@
 """A node's log output: formats, levels, counters and recent warnings."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import io

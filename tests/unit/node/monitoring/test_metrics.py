@@ -1,7 +1,5 @@
 """The metrics: their list, their names, and their help texts."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The monitoring pages name topics, groups and subjects only as the access rules allow."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """/status shows everything that a node knows about itself and the others."""
 
-from __future__ import annotations
-
 import logging
 
 from distlog import __version__

@@ -1,7 +1,5 @@
 """A batch is stored only if every Kafka client can read it."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.records.kafka import BatchRefused, check_batch, is_large

@@ -1,7 +1,5 @@
 """Records that are converted together equal those that are converted one by one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Every batch that a client can write reads back, and no changed byte goes unnoticed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

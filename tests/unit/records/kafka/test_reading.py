@@ -1,7 +1,5 @@
 """Every reader gets a Kafka producer's records, and Kafka consumers get every producer's."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import product
 

@@ -1,7 +1,5 @@
 """A refused batch names exactly the records that break a rule of its topic."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A policy change while streams are open: its cost for the event loop, and its failure."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import sys

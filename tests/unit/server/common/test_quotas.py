@@ -1,7 +1,5 @@
 """The meters of one node: precedence, sharing, debts, and their limits."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

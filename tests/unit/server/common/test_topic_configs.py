@@ -3,8 +3,6 @@
 A refusal names the setting.  An accepted text is stored and reported in a form that means the same.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

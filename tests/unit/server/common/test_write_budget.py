@@ -3,8 +3,6 @@
 A stream is read only when it has budget.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs tests of permissions twice: with direct calls, and with relayed ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support import secured_server

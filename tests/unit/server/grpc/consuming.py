@@ -1,7 +1,5 @@
 """Fills a log and reads it through ConsumeStream."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The authorization matrix: a policy, a request for each call, and the expected outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

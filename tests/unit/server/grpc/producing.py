@@ -1,7 +1,5 @@
 """Sends blocks through ProduceBatch."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2

@@ -3,8 +3,6 @@
 Streams end, each topic of a stream is checked, and calls can change the policy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any

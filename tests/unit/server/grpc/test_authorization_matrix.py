@@ -3,8 +3,6 @@
 The table follows the docs on authorization, and is independent of the product's own table.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A node's policy has only one source, and a missing policy is reported where that matters."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Produce and ProduceStream choose the partition by the key, if the request asks for that."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each gRPC call skips gaps or names them.  A reader of batches must say that it can."""
 
-from __future__ import annotations
-
 import io
 from itertools import accumulate
 

@@ -1,7 +1,5 @@
 """The consumer group calls: sharing partitions, offsets, and errors."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A group is stalled while a record waits for it and it commits nothing."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.server.grpc.group_stalls import behind_in, stalled_ms

@@ -1,7 +1,5 @@
 """A read and a cancellation name the open transaction that holds their record back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

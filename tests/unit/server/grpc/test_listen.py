@@ -1,7 +1,5 @@
 """Binding the address, and stopping: no call hangs, no record is lost, all clients are notified."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Password logins over gRPC use Kafka's users, and are cached until the user changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

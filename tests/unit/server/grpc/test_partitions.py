@@ -1,7 +1,5 @@
 """Each partition is its own log, and each response names its partition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

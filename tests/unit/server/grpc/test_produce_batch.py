@@ -3,8 +3,6 @@
 A refused block does not end the stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

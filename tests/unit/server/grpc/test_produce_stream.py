@@ -1,7 +1,5 @@
 """ProduceStream: order, pipelining, its limits, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """Reflection is an ordinary call: it is counted, refuses bad requests, and ends at a stop."""
 
-from __future__ import annotations
-
 import asyncio
 
 import grpc

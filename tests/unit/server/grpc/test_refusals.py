@@ -1,7 +1,5 @@
 """When a node refuses a write at once, it reports only errors that it can prove."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog import errors

@@ -1,7 +1,5 @@
 """The flow, the limits and the ends of relayed calls, between two real gRPC servers."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

@@ -1,7 +1,5 @@
 """A node counts the fields of a large request before it parses them."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.api.log.v1 import log_pb2

@@ -1,7 +1,5 @@
 """Connections that send nothing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

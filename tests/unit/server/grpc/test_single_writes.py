@@ -1,7 +1,5 @@
 """A node receives any client's large unary record only when its memory budget has room."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The topic calls and OffsetForTime: their requests to the log, and their own validation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import grpc

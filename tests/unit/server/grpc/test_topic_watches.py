@@ -1,7 +1,5 @@
 """WatchTopic: its responses, its end and its limit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import grpc

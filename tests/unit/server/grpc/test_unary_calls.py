@@ -1,7 +1,5 @@
 """Produce, Consume, OpenProducer and GetServers: their results and their errors."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """The stream of a worker: permissions, reconnects, credits and bad requests."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

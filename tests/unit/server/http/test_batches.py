@@ -1,7 +1,5 @@
 """The records of an HTTP batch on their way to blocks."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from kafka.partitioner.default import murmur2

@@ -1,7 +1,5 @@
 """Filters select the records that a user means, and their quick test of raw bytes misses none."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

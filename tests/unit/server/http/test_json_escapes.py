@@ -1,7 +1,5 @@
 """A search finds a text in every spelling of JSON."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

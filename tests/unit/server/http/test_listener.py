@@ -1,7 +1,5 @@
 """The HTTP server: its limits, and the responses of the monitoring port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

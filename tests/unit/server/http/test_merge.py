@@ -1,7 +1,5 @@
 """Merged pages and exports return every match once, by time, and each partition in order."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import heapq

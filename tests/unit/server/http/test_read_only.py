@@ -1,7 +1,5 @@
 """A read-only port refuses by operation, wherever the leader is."""
 
-from __future__ import annotations
-
 from distlog.server.grpc.rpcs import RPCS
 from distlog.server.http.gateway import only_reads
 from tests.simulation.consoles import Console

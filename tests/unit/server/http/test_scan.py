@@ -1,7 +1,5 @@
 """A scan returns exactly the matches in its reported range, in every format and direction."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from random import Random

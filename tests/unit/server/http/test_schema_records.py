@@ -1,7 +1,5 @@
 """The HTTP API writes, finds and exports keys and values by their schemas."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

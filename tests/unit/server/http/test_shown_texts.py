@@ -1,7 +1,5 @@
 """A text that the console shows finds its data, and little else."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """Strangers and other subjects cannot use up what a client of the console needs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """A refused body or query is answered with the right form."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Sends DescribeConfigs and the requests that alter configs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.kafka_protocol import Key

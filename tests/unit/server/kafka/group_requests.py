@@ -1,7 +1,5 @@
 """Builds and sends the Kafka requests of consumer groups."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A Kafka port that requires a login."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Builds and sends the Kafka requests that several test files need."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Builds a sample of any Kafka request, and finds the error codes in any response."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass

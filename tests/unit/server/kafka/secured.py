@@ -1,7 +1,5 @@
 """A Kafka port with an access policy."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Kafka's ACLs map exactly to the policy: no change grants or revokes more than was requested."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Changing the policy through Kafka's ACL requests, raw and with admin clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Creating, growing and deleting topics with Kafka's requests: refusals and their reasons."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The Kafka port enforces the policy with the same subjects, rules and audit log as gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from datetime import timedelta

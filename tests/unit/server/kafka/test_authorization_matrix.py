@@ -3,8 +3,6 @@
 Like the table for gRPC's calls, this table is independent of the product's code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from pathlib import Path

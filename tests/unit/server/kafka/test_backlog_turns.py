@@ -1,7 +1,5 @@
 """Consumers that are behind share the node's time and memory."""
 
-from __future__ import annotations
-
 import asyncio
 
 from distlog.server.common import backlog_turns

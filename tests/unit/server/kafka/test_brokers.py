@@ -1,7 +1,5 @@
 """Members as Kafka brokers: ids that all nodes agree on, and addresses that clients can use."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

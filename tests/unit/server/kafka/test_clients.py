@@ -1,7 +1,5 @@
 """Unmodified Kafka clients, each in its own thread, against a listener over a real log."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The declared messages, their reader and their writer, against two other implementations."""
 
-from __future__ import annotations
-
 import json
 import re
 import struct

@@ -1,7 +1,5 @@
 """Configs, sizes and record deletion need gRPC's permissions, and changes are audited."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

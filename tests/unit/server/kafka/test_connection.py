@@ -1,7 +1,5 @@
 """Kafka connections: split and pipelined requests, ordered responses, and limits on bad clients."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

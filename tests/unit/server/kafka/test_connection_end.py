@@ -1,7 +1,5 @@
 """However a connection ends, the node runs the complete requests that it has received."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Every distlog error has a Kafka error code, and clients react correctly to the main codes."""
 
-from __future__ import annotations
-
 import pytest
 from kio.schema.errors import ErrorCode
 

@@ -1,7 +1,5 @@
 """Fetch: size limits, waiting, and offsets out of range."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 Kafka judges their errors, in the parity tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

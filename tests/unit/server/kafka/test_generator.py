@@ -1,7 +1,5 @@
 """The script that declares the messages which the server imports."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Consumer groups in Kafka's protocol: every version of every request, and the errors."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

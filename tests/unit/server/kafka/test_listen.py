@@ -1,7 +1,5 @@
 """The Kafka listener: its advertised address, a port in use, and its metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from typing import Any

@@ -1,7 +1,5 @@
 """Kafka logins: each mechanism with each client, with and without TLS, and failed logins."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from datetime import timedelta

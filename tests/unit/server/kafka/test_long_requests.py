@@ -1,7 +1,5 @@
 """Long requests leave the event loop to others, and their responses name everything once."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Metadata: existing topics, automatic topic creation, and a cluster without a leader."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.cluster.reads.status import ClusterNodes, KnownNode

@@ -1,7 +1,5 @@
 """Fetch gives a Kafka client the right records from a log with every kind of batch."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Produce: accepted batches, and the errors for the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.base.runtime import SystemClock

@@ -1,7 +1,5 @@
 """OffsetFetch shows queues only to a client that asks for them, and may describe them."""
 
-from __future__ import annotations
-
 import pytest
 
 from distlog.mirror.source import queue_in

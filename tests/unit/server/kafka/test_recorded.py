@@ -4,8 +4,6 @@ Each API has a scenario here, and a recording in `responses/`.
 `pytest --rewrite` records them again.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Awaitable, Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """distlog parses the requests that kio writes, and trusts none of their sizes."""
 
-from __future__ import annotations
-
 import struct
 from datetime import timedelta
 from typing import Any

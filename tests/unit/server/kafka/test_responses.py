@@ -1,7 +1,5 @@
 """kio parses every version of every response, and the content matches the request."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Kafka write and admin requests are traced, and their proposals belong to the same trace."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.base.tracing.spans import SERVED

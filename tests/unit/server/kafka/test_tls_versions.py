@@ -1,7 +1,5 @@
 """The Kafka port accepts TLS 1.2, with strong ciphers only."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Managing users with Kafka's requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Transactions leave a part of the table of windows to other producers."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Builds group commands and applies them to a state machine."""
 
-from __future__ import annotations
-
 from distlog.errors import (
     DistlogError,
 )

@@ -1,7 +1,5 @@
 """The offsets that groups get in the new partitions of their topic."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

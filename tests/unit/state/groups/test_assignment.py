@@ -1,7 +1,5 @@
 """Partition assignment is balanced and moves few partitions."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Groups that use Kafka's protocol: the responses, and protection against misbehaving members."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from typing import Any

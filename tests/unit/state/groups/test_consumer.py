@@ -3,8 +3,6 @@
 tests/simulation has the other orders.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from distlog.state.groups.consumer import ConsumerGroup, ConsumerHeartbeat, Resolved, Subscription

@@ -1,7 +1,5 @@
 """Groups of distlog's own clients, whose members join, leave, work slowly and die at any time."""
 
-from __future__ import annotations
-
 import dataclasses
 from random import Random
 from typing import Any

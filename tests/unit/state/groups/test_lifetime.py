@@ -1,7 +1,5 @@
 """The table of groups from cluster level 4 on: which idle groups expire, and which make room."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Groups in the replicated state: who may commit, when offsets expire, and restarts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """The table of the settings of consumer groups."""
 
-from __future__ import annotations
-
 from distlog.state.groups.timing import KEEP, GroupTiming, TimingTable
 
 

@@ -1,7 +1,5 @@
 """The journal in normal use: its entries, when they become durable, and its files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

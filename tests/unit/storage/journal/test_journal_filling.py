@@ -1,7 +1,5 @@
 """Small writes of the journal replace zeros that were filled ahead."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

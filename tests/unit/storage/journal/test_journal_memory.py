@@ -1,7 +1,5 @@
 """The journal's cache, and reading evicted entries back from its files."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from pathlib import Path

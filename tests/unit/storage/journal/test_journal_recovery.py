@@ -3,8 +3,6 @@
 A torn tail ends the journal.  Damage to acknowledged data is corruption.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

@@ -1,7 +1,5 @@
 """Small journal writes run on the event loop, and leave the sync to the kernel or a worker."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Starting, supervising and restarting an agent, on virtual time and with fake processes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import errno

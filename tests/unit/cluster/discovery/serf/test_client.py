@@ -1,7 +1,5 @@
 """The RPC client against an agent that is late, silent, too early, gone, or not an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """The Serf backend against a scripted agent: its polling rate, and how it closes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Errors about the agent follow the conventions of all distlog errors."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from distlog.cluster.discovery.serf import errors

@@ -1,7 +1,5 @@
 """Nodes with externally managed agents, among Serf members that are not nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Nodes that manage real agents: killed agents and nodes, keys, names, and port conflicts."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Every command of the client, against the real agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a node classifies gossip members: as peers, earlier runs, duplicates or strangers."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

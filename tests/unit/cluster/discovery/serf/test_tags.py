@@ -3,8 +3,6 @@
 Invalid foreign tags are rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The decoder of the agent's RPC, with any chunking and with invalid bytes."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgpack

@@ -4,8 +4,6 @@ None of distlog's rules apply.  Connections are FIFO and lose only their last me
 are durable at once and survive restarts.  So any failure is the library's own.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import defaultdict, deque
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ and whether the other rules still fit.  With the rules, the same schedules are h
 tests/unit/cluster/raft/test_raft_rules.py and the simulation).
 """
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Every hook that pysyncobj_adapter.py uses is in the installed library, and works as expected."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The installed library's hooks make its voter set follow the journal's configuration."""
 
-from __future__ import annotations
-
 from pysyncobj.node import Node
 
 from tests.unit.cluster.raft.contract.bare_library import Cluster, bare_cluster
