@@ -89,7 +89,7 @@ def _positive_hashes(keys: Sequence[bytes], size: int) -> tuple[int, ...]:
     pairs = 0
     for start in range(0, size, 4):
         if start % 8 == 0:
-            pairs = int.from_bytes(block_pairs[start // 8 :: pair_count], "little")
+            pairs = int.from_bytes(block_pairs[start // 8 :: pair_count].tobytes(), "little")
             blocks = pairs & mask
         else:
             blocks = pairs >> 32 & mask
