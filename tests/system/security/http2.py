@@ -76,6 +76,7 @@ class BadClient:
         # Whether to acknowledge the server's settings.
         # That is allowed only after sending the preface.
         self._answers = True
+        self.acknowledged_settings = asyncio.Event()
         self._reading = asyncio.create_task(self._read())
 
     @classmethod
@@ -127,4 +128,5 @@ class BadClient:
                     self.received.append((head[3], stream))
                 if head[3] == SETTINGS and not head[4] and self._answers:
                     self.send(frame(SETTINGS, 1, 0, b""))
+                    self.acknowledged_settings.set()
         self.is_closed = True

@@ -230,11 +230,14 @@ def test_calls_per_connection_are_limited_to_100(
 def test_endless_metadata_is_not_buffered(make_cluster: MakeCluster) -> None:
     async def body(victim: Victim) -> None:
         header = b"\x00" + text(b"x-endless") + text(b"v" * 1000)
+        frames = frame(CONTINUATION, 0, 1, header) * 100
         for _ in range(3):
             endless = await victim.connect()
+            # gRPC applies its limit only after the client has acknowledged the settings.
+            await endless.acknowledged_settings.wait()
             endless.send(frame(HEADERS, 0, 1, header_block(PRODUCE)))
-            # 20 MB of one header block that never ends.
-            await flood(endless, lambda _: frame(CONTINUATION, 0, 1, header))
+            # 400 MB of one header block that never ends, faster than gRPC can parse it.
+            await flood(endless, lambda _: frames, count=4000)
 
     attack(make_cluster, body, growth_max=32 * MIB)
 
