@@ -19,6 +19,8 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from tests.support.linux_calls import memfd_create
+
 DISK_SIZE = 3 << 30
 # The writes that a disk runs at the same time.
 QUEUE_DEPTH = 32
@@ -97,7 +99,7 @@ class Disks(ExitStack):
         # After Ctrl-C, the benchmark still needs the disk to unmount it.
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
-        memory = os.memfd_create("disk")
+        memory = memfd_create("disk")
         os.ftruncate(memory, DISK_SIZE)
         for _ in range(QUEUE_DEPTH):
             threading.Thread(target=self._answer_all, args=(kernel, memory), daemon=True).start()

@@ -37,7 +37,7 @@ class PreparedNode:
     """A forked node, with the parts of `subprocess.Popen` that tests use."""
 
     def __init__(self, nodes: PreparedNodes, pid: int) -> None:
-        from tests.support.pidfds import pidfd_open
+        from tests.support.linux_calls import pidfd_open
 
         self.pid = pid
         self._nodes = nodes

@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.linux_calls import memfd_create
+
 MIB = 1 << 20
 BALLAST = "ballast"
 # <linux/loop.h> and <linux/fcntl.h>.
@@ -166,7 +168,7 @@ class LoopDevice:
 
 
 def _new_memory(size: int) -> int:
-    memory = os.memfd_create("disk", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    memory = memfd_create("disk")
     os.ftruncate(memory, size)
     return memory
 

@@ -3,7 +3,6 @@
 Importing Arrow is slow, so each function imports it only when it runs.
 """
 
-import os
 import re
 from argparse import Namespace
 from functools import partial
@@ -23,6 +22,7 @@ from distlog.schemas.source import Schema
 from distlog.schemas.wire import frame
 from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field, text_field
 from tests.support.frames import frame_of_every_type, row_of
+from tests.support.linux_calls import memfd_create
 from tests.support.record_batches import ENCODERS, InputRecord, encoded
 from tests.unit.schemas.samples import SAMPLES, schema_of
 
@@ -168,7 +168,7 @@ def read_parquet(data: bytes) -> None:
     flags = Namespace(
         file="", keep=(), key=None, key_column=None, header=[], encoders={}, schema=None
     )
-    with open(os.memfd_create("parquet"), "wb", buffering=0) as file:
+    with open(memfd_create("parquet"), "wb", buffering=0) as file:
         file.write(data)
         # A small file may validly hold billions of rows.
         list(islice(parquet_records(file.fileno(), flags), 10))

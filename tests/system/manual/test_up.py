@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.linux_calls import pidfd_open
 from tests.support.paths import ROOT
-from tests.support.pidfds import pidfd_open
 from tests.support.real_serf_agents import needs_serf
 
 NODES = ("n1", "n2", "n3")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from distlog.base.programs import BEGIN
+from tests.support.linux_calls import pidfd_open, pidfd_send_signal
 from tests.support.paths import ROOT
-from tests.support.pidfds import pidfd_open, pidfd_send_signal
 
 HIDING = (ROOT / "tests" / "support" / "without_linux.py").read_text()
 TIMEOUT_S = 100

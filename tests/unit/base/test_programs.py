@@ -13,7 +13,7 @@ import pytest
 
 from distlog.base import programs
 from distlog.base.programs import OUTPUT_SIZE_MAX, SystemPrograms
-from tests.support.pidfds import pidfd_open, pidfd_send_signal
+from tests.support.linux_calls import pidfd_open, pidfd_send_signal
 
 SHELL = "/bin/sh"
 

@@ -4,6 +4,7 @@ tests/simulation/failover/test_task_errors.py has the loops of the node itself.
 """
 
 import asyncio
+import inspect
 import signal
 from dataclasses import replace
 from pathlib import Path
@@ -97,7 +98,7 @@ class Process:
         async def counted_later(*_arguments, **_options):
             counted()
 
-        is_async = asyncio.iscoroutinefunction(getattr(owner, name))
+        is_async = inspect.iscoroutinefunction(getattr(owner, name))
         self._monkeypatch.setattr(owner, name, counted_later if is_async else counted)
 
     async def run(self, client_certificates="required"):

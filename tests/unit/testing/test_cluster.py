@@ -10,7 +10,7 @@ import pytest
 
 from distlog.errors import InvalidRequest, NodeNotReady
 from distlog.testing import Cluster, node
-from tests.support.pidfds import pidfd_open
+from tests.support.linux_calls import pidfd_open
 
 # Prints when a node is ready, and waits to be killed.
 PROGRAM = (

@@ -23,7 +23,13 @@ debian() {
   touch conda/installed
 }
 # The machine for the systemd unit.  It also stands in for the base image, which would have to be pulled.
-debian guest bookworm python3 python3-pip python3-venv python-is-python3 netbase tzdata systemd systemd-sysv dbus sudo
+debian guest bookworm netbase tzdata systemd systemd-sysv dbus sudo
+# Debian 12's Python is too old.  As in the base image, a newer one is in /usr/local/bin.
+[ -L guest/usr/local/bin/python ] || {
+  micromamba create -y -q -p "$PWD/guest/opt/python" --relocate-prefix /opt/python --always-copy -c conda-forge python=3.14 pip
+  ln -sf /opt/python/bin/python3 guest/usr/local/bin/python3
+  ln -sf /opt/python/bin/python3 guest/usr/local/bin/python
+}
 # Debian 12's Docker is too old for the image's `--start-interval`.
 debian host trixie docker.io docker-cli docker-buildx docker-compose containerd runc iptables conntrack containernetworking-plugins \
   iproute2 procps curl dbus systemd-container tini

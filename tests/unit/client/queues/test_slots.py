@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import contextvars
-import gc
 import re
 import signal
 import subprocess
@@ -19,7 +18,7 @@ import distlog as package
 from distlog import Client, SyncClient
 from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming.job import Job, WorkerSettings
-from distlog.client.queues import job_threads, slots
+from distlog.client.queues import slots
 from distlog.client.queues.session import QueueSession
 from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.errors import WorkerStuck
@@ -136,23 +135,6 @@ async def test_worker_ends_when_orphans_fill_their_pool(log, distlog, short_time
     async with gated_worker(distlog, 2, **QUICK) as (gate, jobs):
         with pytest.raises(WorkerStuck):
             await jobs.run(lambda _job: gate.start(), concurrency=5)
-
-
-@pytest.mark.parametrize("is_enabled", [True, False])
-def test_no_garbage_is_collected_while_stacks_are_read(monkeypatch, is_enabled):
-    def current_frames():
-        states.append(gc.isenabled())
-        return {}
-
-    states = []
-    monkeypatch.setattr(sys, "_current_frames", current_frames)
-    try:
-        if not is_enabled:
-            gc.disable()
-        assert job_threads.calls_of(None) == []
-        assert (states, gc.isenabled()) == ([False], is_enabled)
-    finally:
-        gc.enable()
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])

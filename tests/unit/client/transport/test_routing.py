@@ -1,6 +1,7 @@
 """Leader lookup and single reads, with correct hints, wrong hints and silent nodes."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -250,9 +251,8 @@ async def test_client_waits_for_election() -> None:
 @asynccontextmanager
 async def silent_address() -> AsyncIterator[str]:
     """An address that accepts connections and never responds."""
-    server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
-    async with server:
-        host, port = server.sockets[0].getsockname()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        host, port = server.getsockname()
         yield f"{host}:{port}"
 
 

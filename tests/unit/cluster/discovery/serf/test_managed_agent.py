@@ -23,8 +23,8 @@ from distlog.cluster.discovery.serf.errors import AgentFailed
 from distlog.cluster.discovery.serf.values import AgentMember
 from distlog.cluster.discovery.view import Liveness
 from tests.support.discovery_worlds import description_of, moved
+from tests.support.linux_calls import pidfd_open
 from tests.support.paths import ROOT
-from tests.support.pidfds import pidfd_open
 from tests.support.real_serf_agents import HOST, free_port, needs_serf, real_agent, until
 from tests.support.serf_world import SerfNode
 

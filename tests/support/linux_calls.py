@@ -1,6 +1,6 @@
-"""Handles of processes, which stay valid when a process id is used again.
+"""Calls of Linux that conda-forge's Python lacks, because it is built for older systems.
 
-conda-forge builds Python for kernels without these calls, so its `os` and `signal` lack them.
+A pidfd is a handle of a process, which stays valid when the process id is used again.
 """
 
 import ctypes
@@ -9,6 +9,9 @@ import os
 # These numbers are the same on x86-64 and on Arm.
 SEND_SIGNAL = 424
 OPEN = 434
+# <linux/memfd.h>.
+MFD_CLOEXEC = 1
+MFD_ALLOW_SEALING = 2
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -21,8 +24,16 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
     _call(SEND_SIGNAL, pidfd, number, 0, 0)
 
 
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file in memory, which can be sealed."""
+    return _checked(LIBC.memfd_create(name.encode(), MFD_CLOEXEC | MFD_ALLOW_SEALING))
+
+
 def _call(*arguments: int) -> int:
-    result = LIBC.syscall(*map(ctypes.c_long, arguments))
+    return _checked(LIBC.syscall(*map(ctypes.c_long, arguments)))
+
+
+def _checked(result: int) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
