@@ -282,7 +282,7 @@ class Worker:
             await self._coordinator.call("AddOffsetsToTxn", 3, **self._producer, group_id=group_id)
         offsets = nested({INPUT: [self._partition]}, committed_offset=next_offset)
         values = self._producer | self._member | {"topics": offsets}
-        values["generation_id_or_member_epoch"] = self._member.get("generation_id", -1)
+        values["generation_id_or_member_epoch"] = values.pop("generation_id", -1)
         await self._group.call("TxnOffsetCommit", 5 if self._is_version_2 else 3, **values)
         await self._hesitate()
         if self._random.random() < 0.25:
