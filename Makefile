@@ -159,7 +159,7 @@ test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all th
 
 ##@ Test with other programs
 
-test-clients: $(VENV)/installed-dev kafka-tools ## install other Kafka clients and run programs with each; needs Go, Node.js, Java and Maven
+test-clients: $(VENV)/installed-dev kafka-tools ## install other Kafka clients and run programs with each; needs Go, Node.js, Java, Maven and micromamba
 	@exec python -m pytest tests/clients --timeout 1200
 
 test-applications: $(VENV)/installed-dev kafka-broker kafka-tools ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL

@@ -44,11 +44,12 @@ def _kafka_python() -> list[str]:
     """
     directory = _copy("kafka_python", "kafka-python")
     pip = (sys.executable, "-m", "pip", "install", "--quiet", "--upgrade", "--target", ".")
-    _run(directory, *pip, "kafka-python==2.0.2")
+    _run(directory, *pip, "kafka-python==2.0.6")
     return [sys.executable, str(directory / "client.py")]
 
 
-def _java(name: str = "java", *options: str, program: str = "Client") -> list[str]:
+def _java(name: str, *options: str, program: str = "Client", jdk: Path | None = None) -> list[str]:
+    java, javac = (str(jdk / "bin" / tool) if jdk else tool for tool in ("java", "javac"))
     directory = _copy("java", name)
     _run(
         directory,
@@ -59,8 +60,17 @@ def _java(name: str = "java", *options: str, program: str = "Client") -> list[st
         "-DoutputDirectory=.",
         *options,
     )
-    _run(directory, "javac", "-cp", "*", f"{program}.java")
-    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{directory}:{directory}/*", program]
+    _run(directory, javac, "-cp", "*", f"{program}.java")
+    return [java, "-XX:TieredStopAtLevel=1", "-cp", f"{directory}:{directory}/*", program]
+
+
+def _old_java() -> list[str]:
+    """Install Kafka's client 2.8 with Java 21, because it cannot log in on Java 25."""
+    jdk = INSTALLED / "jdk-21"
+    if not (jdk / "bin" / "javac").exists():
+        create = ("micromamba", "create", "--quiet", "--yes", "--channel", "conda-forge")
+        _run(ROOT, *create, "--prefix", str(jdk), "openjdk=21")
+    return _java("java", jdk=jdk)
 
 
 def newest_java() -> list[str]:
@@ -90,5 +100,5 @@ INSTALLERS = {
     "franz-go": partial(_go, "franz-go", "franz-go"),
     "kafkajs": _kafkajs,
     "kafka-python": _kafka_python,
-    "java": _java,
+    "java": _old_java,
 }

@@ -24,11 +24,11 @@ debian() {
 }
 # The machine for the systemd unit.  It also stands in for the base image, which would have to be pulled.
 debian guest bookworm netbase tzdata systemd systemd-sysv dbus sudo
-# Debian 12's Python is too old.  As in the base image, a newer one is in /usr/local/bin.
-[ -L guest/usr/local/bin/python ] || {
+# Debian 12's Python is too old.
+[ -L guest/usr/bin/python ] || {
   micromamba create -y -q -p "$PWD/guest/opt/python" --relocate-prefix /opt/python --always-copy -c conda-forge python=3.14 pip
-  ln -sf /opt/python/bin/python3 guest/usr/local/bin/python3
-  ln -sf /opt/python/bin/python3 guest/usr/local/bin/python
+  ln -sf /opt/python/bin/python3 guest/usr/bin/python3
+  ln -sf /opt/python/bin/python3 guest/usr/bin/python
 }
 # Debian 12's Docker is too old for the image's `--start-interval`.
 debian host trixie docker.io docker-cli docker-buildx docker-compose containerd runc iptables conntrack containernetworking-plugins \
