@@ -1,8 +1,13 @@
 """A transaction in `on_revoked` runs beside the program's own work."""
 
 import asyncio
+from contextlib import asynccontextmanager, suppress
 
+import pytest
+
+from distlog.client.groups.results import GroupResults
 from distlog.client.producing import atomic_writes
+from distlog.errors import InvalidRequest
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import simulated
@@ -51,3 +56,92 @@ async def test_record_that_arrives_during_the_commit_joins_the_next_one(cluster,
         assert results == [b"moves", b"stays"]
         group = await other.describe_group("g")
         assert [each.offset for each in group.partitions] == [1, 1]
+
+
+@asynccontextmanager
+async def sharing_member(client, other, on_revoked):
+    """Yield a member with one collected input, whose partition 1 is about to move."""
+    await other.create_topic("t", partition_count=2)
+    await other.create_topic("out")
+    await other.produce("t", b"collected", partition=0)
+    async with client.consume("t", group="g", auto_commit=False, on_revoked=on_revoked) as records:
+        assert (await anext(records)).value == b"collected"
+        joining = other.consume("t", group="g", auto_commit=False)
+        task = asyncio.create_task(anext(joining, None))
+        try:
+            yield records
+        finally:
+            await joining.close()
+            await task
+
+
+@run_by(simulated, ("a",))
+async def test_commit_omits_inputs_that_the_loop_passes_after_the_block(cluster, *, monkeypatch):
+    require_written = GroupResults.require_written
+    has_passed = asyncio.Event()
+    has_saved = asyncio.Event()
+
+    async def require_written_slowly(results):
+        await other.produce("t", b"passed", partition=0)
+        await other.produce("t", b"in work", partition=0)
+        await has_passed.wait()
+        return await require_written(results)
+
+    async def save(_):
+        if not has_saved.is_set():
+            async with client.transaction(records) as transaction:
+                transaction.produce("out", b"collected")
+            has_saved.set()
+
+    monkeypatch.setattr(GroupResults, "require_written", require_written_slowly)
+    async with (
+        client_of(cluster) as client,
+        client_of(cluster) as other,
+        sharing_member(client, other, save) as records,
+    ):
+        while (await anext(records)).value != b"in work":
+            pass
+        has_passed.set()
+        await has_saved.wait()
+        assert (await other.describe_group("g")).partitions[0].offset == 1
+
+
+@pytest.mark.parametrize("loop_has", ["an input in work", "a passed input", "nothing"])
+@run_by(simulated, ("a",))
+async def test_failure_ends_a_consumer_whose_loop_has_other_inputs(cluster, *, loop_has):
+    has_begun = asyncio.Event()
+    may_fail = asyncio.Event()
+    has_failed = asyncio.Event()
+
+    async def save(_):
+        if not has_failed.is_set():
+            with suppress(LookupError):
+                async with client.transaction(records):
+                    has_begun.set()
+                    await may_fail.wait()
+                    raise LookupError
+            has_failed.set()
+
+    async with (
+        client_of(cluster) as client,
+        client_of(cluster) as other,
+        sharing_member(client, other, save) as records,
+    ):
+        request = asyncio.create_task(anext(records))
+        await has_begun.wait()
+        if loop_has != "nothing":
+            await other.produce("t", b"later", partition=0)
+            assert (await request).value == b"later"
+        if loop_has == "a passed input":
+            request = asyncio.create_task(anext(records))
+            await asyncio.sleep(1)
+        may_fail.set()
+        await has_failed.wait()
+        if loop_has == "nothing":
+            assert (await request).value == b"collected"
+            return
+        with pytest.raises(InvalidRequest, match="two results"):
+            async with client.transaction(records) as transaction:
+                transaction.produce("out", b"later")
+        with pytest.raises(InvalidRequest, match="two results"):
+            await (request if loop_has == "a passed input" else anext(records))
