@@ -62,6 +62,7 @@ class CommandParser(argparse.ArgumentParser):
     def __init__(self, *, examples: Sequence[str] = (), **options: Any) -> None:
         """Make a parser.  `examples` are command lines for the help, with optional comments."""
         epilog = "\n  ".join((EXAMPLES, *examples)) if examples else None
+        options["color"] = False
         super().__init__(
             formatter_class=HelpFormatter, allow_abbrev=False, epilog=epilog, **options
         )

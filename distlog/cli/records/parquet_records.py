@@ -155,10 +155,19 @@ def _sources(file: int, path: str) -> list[tuple[str, int | Path, Constants]]:
     found: list[tuple[str, int | Path, Constants]] = []
     for each in sorted(Path(path).rglob("*.parquet")):
         parts = each.relative_to(path).parts
-        if each.is_file() and not any(part.startswith((".", "_")) for part in parts):
+        is_hidden = any(part.startswith((".", "_")) for part in parts)
+        if not is_hidden and _is_file(each):
             pairs = (map(unquote, part.split("=", 1)) for part in parts[:-1] if "=" in part)
             constants = {name: None if text == HIVE_NULL else text for name, text in pairs}
             found.append((f"{each} ", each, constants))
     if not found:
         raise InvalidInput("the input", "is a directory without files named *.parquet")
     return found
+
+
+def _is_file(path: Path) -> bool:
+    """Like `Path.is_file`, but raise InvalidInput for a file that cannot be reached."""
+    try:
+        return stat.S_ISREG(path.stat().st_mode)
+    except OSError as error:
+        raise InvalidInput(str(path), f"cannot be read: {error.strerror}") from None

@@ -86,7 +86,9 @@ HELPS = {
 
 
 @pytest.mark.parametrize("name", HELPS)
-def test_help_matches_golden_file(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_matches_golden_file(name, capsys, monkeypatch):
+    # Even on a terminal, the help has no colours.
+    monkeypatch.setenv("FORCE_COLOR", "1")
     assert main(HELPS[name]) == 0
     golden = GOLDEN / f"{name}.txt"
     text = capsys.readouterr().out

@@ -11,7 +11,7 @@ import pytest
 
 from distlog import Client
 from distlog.cli.records import export
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
 from tests.support.commands import parsed
 from tests.support.exports import run_export, run_produce
 from tests.support.frames import avro_record, protobuf_file
@@ -149,6 +149,19 @@ def test_range_index_of_a_parquet_file_is_produced(tmp_path):
         async with Client(f"127.0.0.1:{server.port}") as client:
             records = [(each.key, each.value) async for each in client.consume(end="latest")]
         assert records == [(b"5", b'{"n":1,"id":5}'), (b"7", b'{"n":2,"id":7}')]
+
+    serve(body)
+
+
+def test_unreachable_file_of_a_directory_is_named(tmp_path):
+    import pandas as pd
+
+    pd.DataFrame({"n": [1]}).to_parquet(tmp_path / "first.parquet")
+    (tmp_path / "second.parquet").symlink_to("unmounted")
+
+    async def body(server):
+        with pytest.raises(DistlogError, match=r"second\.parquet cannot be read"):
+            await run_produce(server, str(tmp_path), "--format", "parquet")
 
     serve(body)
 
