@@ -18,9 +18,9 @@ SESSION_TIMEOUT_S = 10.0
 RELEASE_TIMEOUT_S = 300.0
 
 
-# Whether a callback of the consumer is running.
+# The sessions whose callback runs this code, or has started its task.
 # A commit in a callback must not include the record that the program is processing.
-IS_CALLED_BACK: ContextVar[bool] = ContextVar("is_called_back", default=False)
+CALLED_BACK_BY: ContextVar[tuple[object, ...]] = ContextVar("called_back_by", default=())
 # Called with the partitions that are assigned or revoked.
 OnChange = Callable[[frozenset[TopicPartition]], Awaitable[None] | None]
 

@@ -145,3 +145,90 @@ async def test_failure_ends_a_consumer_whose_loop_has_other_inputs(cluster, *, l
                 transaction.produce("out", b"later")
         with pytest.raises(InvalidRequest, match="two results"):
             await (request if loop_has == "a passed input" else anext(records))
+
+
+@run_by(simulated, ("a",))
+async def test_input_that_the_loop_passes_during_the_block_is_not_committed(cluster):
+    has_begun = asyncio.Event()
+    may_end = asyncio.Event()
+
+    async def save(_):
+        if not has_begun.is_set():
+            async with client.transaction(records) as transaction:
+                transaction.produce("out", b"collected")
+                has_begun.set()
+                await may_end.wait()
+
+    async with (
+        client_of(cluster) as client,
+        client_of(cluster) as other,
+        sharing_member(client, other, save) as records,
+    ):
+        request = asyncio.create_task(anext(records))
+        await has_begun.wait()
+        await other.produce("t", b"passed", partition=0)
+        await request
+        request = asyncio.create_task(anext(records))
+        await asyncio.sleep(1)
+        may_end.set()
+        with pytest.raises(InvalidRequest, match="two results"):
+            await request
+        assert not (await other.describe_group("g")).partitions[0].offset
+        assert [record async for record in other.consume("out", end="latest")] == []
+
+
+@pytest.mark.parametrize("loop_is", ["pausing after its commit", "collecting"])
+@run_by(simulated, ("a",))
+async def test_failure_spares_a_loop_without_inputs(cluster, *, loop_is):
+    is_ready = asyncio.Event()
+    has_failed = asyncio.Event()
+
+    async def fail(_):
+        if not has_failed.is_set():
+            await is_ready.wait()
+            with suppress(LookupError):
+                async with client.transaction(records):
+                    await other.produce("t", b"1", partition=0)
+                    await asyncio.sleep(1)
+                    raise LookupError
+            has_failed.set()
+
+    async with (
+        client_of(cluster) as client,
+        client_of(cluster) as other,
+        sharing_member(client, other, fail) as records,
+    ):
+        await records.commit()
+        if loop_is != "collecting":
+            is_ready.set()
+            await has_failed.wait()
+        taking = asyncio.create_task(records.take(2))
+        is_ready.set()
+        await has_failed.wait()
+        await other.produce("t", b"2", partition=0)
+        assert [record.value for record in await taking] == [b"1", b"2"]
+
+
+@run_by(simulated, ("a",))
+async def test_loop_that_another_consumers_callback_starts_is_no_callback(cluster):
+    offsets = []
+
+    async def work():
+        async with client.consume("t", group="g", auto_commit=False, end="latest") as records:
+            async for record in records:
+                async with client.transaction(records) as transaction:
+                    transaction.produce("out", record.value)
+                offsets.append((await client.describe_group("g")).partitions[0].offset)
+
+    def start_work(_):
+        tasks.create_task(work())
+
+    async with client_of(cluster) as client:
+        for topic in ("t", "out", "lead"):
+            await client.create_topic(topic)
+        await client.produce("t", b"1")
+        await client.produce("t", b"2")
+        lead = client.consume("lead", group="lead", on_assigned=start_work)
+        async with asyncio.TaskGroup() as tasks, lead:
+            pass
+    assert offsets == [1, 2]
