@@ -11,7 +11,7 @@ import pytest
 
 from distlog import Client
 from distlog.cli.records import export
-from distlog.errors import DistlogError, InvalidRequest
+from distlog.errors import InvalidRequest
 from tests.support.commands import parsed
 from tests.support.exports import run_export, run_produce
 from tests.support.frames import avro_record, protobuf_file
@@ -160,8 +160,9 @@ def test_unreachable_file_of_a_directory_is_named(tmp_path):
     (tmp_path / "second.parquet").symlink_to("unmounted")
 
     async def body(server):
-        with pytest.raises(DistlogError, match=r"second\.parquet cannot be read"):
-            await run_produce(server, str(tmp_path), "--format", "parquet")
+        summary = await run_produce(server, str(tmp_path))
+        assert "second.parquet cannot be read" in str(summary.error)
+        assert summary.records == 0
 
     serve(body)
 
