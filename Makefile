@@ -117,7 +117,8 @@ test-fast: $(VENV)/installed-dev ## run only the unit tests of `make test`
 test-rest: $(VENV)/installed-dev ## run the other tests of CI; TESTS=tests/page selects
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick and not full'
 
-test-python: ## run the short tests of the client and the fixtures on PYTHON=python3.15, in a separate environment
+test-python: ## run `make test`, and the short tests of the client and the fixtures, on PYTHON=python3.15, in a separate environment
+	@$(MAKE) --no-print-directory test VENV=$(VENV)/other-python
 	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/other-python TESTS="$(IN_WORKERS) $(CLIENT_TESTS) -m 'not slow and not full'"
 
 test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make test-rest`
