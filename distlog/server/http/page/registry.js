@@ -87,7 +87,7 @@ function difference(old, next) {
       common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
   /** @type {Line[]} */
   const lines = old.slice(0, head).map((text) => [" ", text]);
-  for (let [i, j] = [0, 0]; i < a.length || j < b.length; ) {
+  for (let [i, j] = [0, 0]; i < a.length || j < b.length;) {
     const removes = j === b.length || (i < a.length && (!common.length || common[i + 1][j] >= common[i][j + 1]));
     if (a[i] === b[j]) {
       lines.push([" ", a[i++]]);
