@@ -13,7 +13,7 @@ from distlog.records.block import (
 )
 from distlog.records.kafka.fetching import native_keyed_records
 from distlog.records.kafka.reading import KeyedRecords, StoredRecords, kafka_batches, keyed_records
-from distlog.records.partitions import TOGETHER_SIZE_MAX, partition_of_key, partitions_of_keys
+from distlog.records.partitions import partitions_of_keys
 
 # The hash of the key index.  It has 32 bits, and is independent of the hash for partitions.
 key_hash = crc32c_of_bytes
@@ -59,7 +59,4 @@ def keys_of_block(block: Block, partition_count: int) -> BlockKeys:
 def _partitions(keys: list[bytes], partition_count: int) -> frozenset[int]:
     if partition_count == 1:
         return frozenset([0] if keys else [])
-    if max(map(len, keys), default=0) <= TOGETHER_SIZE_MAX:
-        return frozenset(partitions_of_keys(keys, partition_count))
-    # Bypass the cache, which would keep large keys alive.
-    return frozenset([partition_of_key.__wrapped__(key, partition_count) for key in keys])
+    return frozenset(partitions_of_keys(keys, partition_count))

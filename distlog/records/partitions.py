@@ -20,6 +20,8 @@ MULTIPLIER = 0x5BD1E995
 MASK = 0xFFFF_FFFF
 # The number of keys whose partition is cached.  Computing a partition takes over a microsecond.
 KEPT_COUNT_MAX = 1 << 14
+# The cache keeps its keys alive, so it takes no longer ones.
+KEPT_SIZE_MAX = 1 << 10
 # Hashing keys of one size together pays from this many on.  Longer keys gain more from the cache.
 TOGETHER_COUNT_MIN = 8
 TOGETHER_SIZE_MAX = 256
@@ -49,11 +51,19 @@ def split_log_name(name: str) -> TopicPartition:
     return TopicPartition(topic, int(partition or 0))
 
 
-@lru_cache(maxsize=KEPT_COUNT_MAX)
 def partition_of_key(key: bytes, partition_count: int) -> int:
     """Return the partition of records with a key."""
+    if len(key) <= KEPT_SIZE_MAX:
+        return _cached_partition(key, partition_count)
+    return _hashed_partition(key, partition_count)
+
+
+def _hashed_partition(key: bytes, partition_count: int) -> int:
     # Java makes the hash positive by dropping its sign bit.
     return (murmur2(key) & 0x7FFF_FFFF) % partition_count
+
+
+_cached_partition = lru_cache(maxsize=KEPT_COUNT_MAX)(_hashed_partition)
 
 
 def partitions_of_keys(keys: Sequence[bytes], partition_count: int) -> list[int]:

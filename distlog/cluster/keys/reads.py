@@ -20,7 +20,7 @@ from distlog.errors import InvalidRequest, NoLeader, OffsetOutOfRange
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.kafka import KafkaRecord, records_of
 from distlog.records.kafka.fetching import native_records
-from distlog.records.partitions import TOGETHER_SIZE_MAX, TopicPartition, partition_of_key
+from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.state.topics import Partition
 from distlog.storage.stored_batch import StoredBatch
 
@@ -48,10 +48,7 @@ def home_of(key: bytes, partition_count: int) -> int:
     """Return the partition of a key that a call names.  Raises InvalidRequest."""
     if len(key) > KEY_SIZE_MAX:
         raise InvalidRequest("key", f"a call by key takes at most {KEY_SIZE_MAX} bytes")
-    if len(key) <= TOGETHER_SIZE_MAX:
-        return partition_of_key(key, partition_count)
-    # Bypass the cache, which would keep large keys alive.
-    return partition_of_key.__wrapped__(key, partition_count)
+    return partition_of_key(key, partition_count)
 
 
 class KeyReads:

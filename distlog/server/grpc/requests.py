@@ -161,8 +161,7 @@ def partition_by_key(
     partition_count = several_partitions(log, topic)
     if not partition_count:
         return TopicPartition(topic, 0)
-    # Bypass the cache, which would keep large keys alive.
-    return TopicPartition(topic, partition_of_key.__wrapped__(request.key, partition_count))
+    return TopicPartition(topic, partition_of_key(request.key, partition_count))
 
 
 def check_default_partition(log: ReplicatedLog, request: log_pb2.ProduceRequest) -> None:
@@ -191,7 +190,7 @@ def _check_keys_of_partition_0(
         return
     hashed_size = 0
     for key in keys:
-        if len(key) > HASHED_KEY_SIZE_MAX or partition_of_key.__wrapped__(key, partition_count):
+        if len(key) > HASHED_KEY_SIZE_MAX or partition_of_key(key, partition_count):
             problem = (
                 "is missing, and partition 0 could part a record from the others of its key: send "
                 f"{remedy}, or a number and partition_count = {partition_count}"

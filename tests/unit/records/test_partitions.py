@@ -1,10 +1,12 @@
 """Names of logs, and the partitions of keys."""
 
+import sys
 from random import Random
 
 import pytest
 
 from distlog.records.partitions import (
+    KEPT_SIZE_MAX,
     TOGETHER_SIZE_MAX,
     log_name,
     partition_of_key,
@@ -27,6 +29,13 @@ from distlog.records.partitions import (
 def test_a_name_tells_topic_and_partition(topic: str, partition: int, name: str) -> None:
     assert log_name(topic, partition) == name
     assert split_log_name(name) == (topic, partition)
+
+
+def test_cache_keeps_no_long_key_alive():
+    key = Random(1).randbytes(KEPT_SIZE_MAX + 1)
+    reference_count = sys.getrefcount(key)
+    assert partitions_of_keys([key] * 9, 7) == [partition_of_key(key, 7)] * 9
+    assert sys.getrefcount(key) == reference_count
 
 
 def test_keys_hash_together_as_alone():

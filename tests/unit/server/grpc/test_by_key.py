@@ -94,11 +94,10 @@ async def test_producer_must_name_partition_0_too(server: Serving) -> None:
 
 
 @run_by(serve)
-async def test_largest_key_is_not_cached(server: Serving) -> None:
-    await server.node.create("t", 2)
-    before = partition_of_key.cache_info()
-    await server.log.Produce(by_key(key=bytes(64 << 10)))
-    assert partition_of_key.cache_info() == before
+async def test_largest_key_finds_its_partition(server: Serving) -> None:
+    await server.node.create("t", 7)
+    key = bytes(64 << 10)
+    assert (await server.log.Produce(by_key(key=key))).partition == partition_of_key(key, 7)
 
 
 @run_by(serve)
