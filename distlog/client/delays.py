@@ -11,7 +11,7 @@ from distlog.client.arguments import (
     header_pairs,
     instant_ms,
 )
-from distlog.client.environment import wall_time_s
+from distlog.client.transport.environment import wall_time_s
 from distlog.client.values import GivenHeaders
 from distlog.errors import InvalidRequest
 from distlog.records.delays import DELAY_MS_MAX, DELIVER_AT

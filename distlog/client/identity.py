@@ -4,10 +4,10 @@ from dataclasses import dataclass, field
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.quota_admin import ClientQuota, quota_of
-from distlog.client.responses import rule_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.responses import rule_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Rule
 

@@ -7,12 +7,12 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.responses import membership_of, node_status_of, partition_range_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, problem_of, read_error, write_error
 from distlog.client.transport.channel import NodeTooOld
 from distlog.client.transport.connections import IDENTIFY_TIMEOUT_S, Connections
 from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.responses import membership_of, node_status_of, partition_range_of
 from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
 from distlog.client.values import Membership, NodeStatus, PartitionRange
 from distlog.errors import DistlogError, OutcomeUnknown, Unreachable

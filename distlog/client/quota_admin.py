@@ -12,10 +12,10 @@ import grpc.aio
 from distlog.api.client_id import CLIENT_ID
 from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import optional_number
-from distlog.client.environment import client_id_in_environment
 from distlog.client.transport import retries
 from distlog.client.transport.address_book import Advertiser
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
+from distlog.client.transport.environment import client_id_in_environment
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
 from distlog.errors import InvalidRequest, NotAuthenticated

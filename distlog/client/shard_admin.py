@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.node_admin import servers_at
-from distlog.client.responses import member_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.responses import member_of
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import view_of
 from distlog.client.values import Member

@@ -1,7 +1,7 @@
 """The request that sets a user's password: it carries SCRAM credentials, not the password."""
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.environment import random_bytes
+from distlog.client.transport.environment import random_bytes
 from distlog.errors import InvalidRequest
 from distlog.security.passwords import (
     PASSWORD_LENGTH_MAX,

@@ -19,10 +19,10 @@ from distlog.cli.common.connecting import tls_credentials_of
 from distlog.client import Client
 from distlog.client.admin import routing_of
 from distlog.client.node_admin import servers_at
-from distlog.client.responses import servers_of
 from distlog.client.transport.address_book import Advertiser
 from distlog.client.transport.connections import IDENTIFY_TIMEOUT_S
 from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.responses import servers_of
 from distlog.client.transport.routing import ADDRESS_COUNT_MAX, ASK_TIMEOUT_S, Routing
 from distlog.client.transport.shards import view_of
 from distlog.errors import InvalidRequest, Unreachable

@@ -106,8 +106,8 @@ async def examine_unless_down(routing: Routing, given: list[str]) -> list[Findin
 async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Finding]:
     """Ask the nodes in `first`, then each member by its id, and check the advertised addresses."""
     from distlog.base.runtime import TcpNetwork
-    from distlog.client.responses import merged, normalized_address
     from distlog.client.transport.address_book import Advertiser
+    from distlog.client.transport.responses import merged, normalized_address
     from distlog.server.common.findings import (
         Survey,
         earlier_losses,
@@ -190,8 +190,8 @@ async def survey_of(nodes: Iterable[RemoteNode]) -> Survey | None:
 async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:
     """Ask each advertised address itself, without a login; return what is wrong at which."""
     from distlog.client.node_admin import servers_at
-    from distlog.client.responses import normalized_address
     from distlog.client.transport.address_book import Responder
+    from distlog.client.transport.responses import normalized_address
 
     problems = {}
 

@@ -18,8 +18,8 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
+from distlog.client.producing.traced import attempt
 from distlog.client.records import block_of, encoded, form_of
-from distlog.client.traced import attempt
 from distlog.client.transport.attempts import (
     Deadline,
     is_unknown_call,

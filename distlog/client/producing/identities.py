@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import Span
-from distlog.client.traced import attempt
+from distlog.client.producing.traced import attempt
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline, failure_text
 from distlog.client.transport.nodes import RemoteNode

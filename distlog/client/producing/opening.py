@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import ProducerIdentity, open_identity
-from distlog.client.traced import attempt
+from distlog.client.producing.traced import attempt
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.placement import require_served, shards_to_call

@@ -38,6 +38,7 @@ from distlog.client.producing.identities import (
 from distlog.client.producing.pacing import Pacing, wait_at_most
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.producing.repeats import RepeatableWrite
+from distlog.client.producing.traced import attempt, attempted, begin_send, sent
 from distlog.client.producing.window import (
     ALONE_SIZE_MIN,
     BATCH_RECORD_COUNT,
@@ -52,7 +53,6 @@ from distlog.client.records import (
     form_of,
     message_of,
 )
-from distlog.client.traced import attempt, attempted, begin_send, sent
 from distlog.client.transport.attempts import RETRIED, Deadline
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import Routing

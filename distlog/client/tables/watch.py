@@ -13,10 +13,10 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.responses import topic_range_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.responses import topic_range_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import TopicRange
 from distlog.errors import DistlogError

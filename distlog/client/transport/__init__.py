@@ -7,6 +7,8 @@
             Connections  chooses a connection to one address; a Line tells a slow from a dead one
               Channel    grpcio, h2, or a node in this process
 
+`environment` finds the addresses and the login, and `responses` converts the nodes' answers.
+
 An *address* is HOST:PORT, and stands for whichever node answers there.  A `MemberName` stands for a
 member, wherever the client reaches it.
 

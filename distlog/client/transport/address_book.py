@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.responses import servers_of
 from distlog.client.transport.member_name import MemberName
+from distlog.client.transport.responses import servers_of
 from distlog.client.transport.shards import view_of
 
 # The shortest wait for a probe, while no advertised address is known to be reachable.

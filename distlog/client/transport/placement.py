@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
-from distlog.client.responses import partition_range_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.responses import partition_range_of
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import Placement, PlacementLookup
 from distlog.client.values import DEFAULT_TOPIC, PartitionRange, TopicRange

@@ -33,7 +33,6 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.responses import leader_of, normalized_address, servers_of
 from distlog.client.transport.address_book import Advertiser, Responder
 from distlog.client.transport.attempts import (
     RetryListener,
@@ -44,6 +43,7 @@ from distlog.client.transport.attempts import (
 from distlog.client.transport.channel import CallFailed, NoRoute
 from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.nodes import NodePool, RemoteNode, check_address
+from distlog.client.transport.responses import leader_of, normalized_address, servers_of
 from distlog.client.transport.shards import (
     KnownShard,
     KnownShards,

@@ -11,8 +11,8 @@ from weakref import WeakValueDictionary
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.responses import servers_of
 from distlog.client.transport.member_name import MemberName
+from distlog.client.transport.responses import servers_of
 
 
 class Placement(NamedTuple):

@@ -12,7 +12,12 @@ LOGGERS = {
     "group_member": ["groups.member"],
     "group_session": ["groups.commits", "groups.fetcher", "groups.results", "groups.session"],
     "partition_reader": ["consuming.partition_reader"],
-    "producer": ["closer", "process.child_exit", "producing.pipeline", "producing.producer"],
+    "producer": [
+        "process.closer",
+        "process.child_exit",
+        "producing.pipeline",
+        "producing.producer",
+    ],
     "queues": ["queues.slots", "queues.session"],
     "routing": ["transport.login", "transport.routing"],
     "single_records": ["producing.single_records"],

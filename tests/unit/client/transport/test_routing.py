@@ -11,10 +11,10 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Client, Server
-from distlog.client.responses import merged
 from distlog.client.transport import routing
 from distlog.client.transport.attempts import PAUSE_FACTOR_MAX, RetryPauses, read_error, write_error
 from distlog.client.transport.member_name import MemberName
+from distlog.client.transport.responses import merged
 from distlog.errors import (
     AnswerInvalid,
     InvalidRequest,

@@ -5,10 +5,10 @@ from typing import Literal
 from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import bytes_of, check_texts, topic_name, whole_number
 from distlog.client.producing.partitioning import KnownPartitions
-from distlog.client.responses import record_of
 from distlog.client.transport.attempts import Deadline, naming_transactions
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.placement import forget_placement, placement_of, read_partition
+from distlog.client.transport.responses import record_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record
 from distlog.errors import InvalidRequest, OffsetOutOfRange, PartitionCountChanged, TopicNotFound

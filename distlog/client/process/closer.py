@@ -25,10 +25,12 @@ from distlog.base.garbage import is_collecting, watch_collections
 from distlog.client.process.callback_thread import report
 from distlog.client.process.child_exit import close_with_child, is_ending_by_error
 from distlog.client.process.loop_thread import LoopThread, Work, is_client_thread
-from distlog.client.results.backlog import LAST_FLUSH_S
 from distlog.errors import DistlogError
 
 logger = logging.getLogger("distlog.client.producer")
+
+# How long the last flush takes at most, after an exception, a cancellation or Ctrl-C.
+LAST_FLUSH_S = 5.0
 
 # The closers whose threads have not ended, oldest first.
 _OPEN: dict[Closer, None] = {}
