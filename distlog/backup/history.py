@@ -15,7 +15,7 @@ from distlog.backup.manifest import segment_key
 from distlog.backup.repository import Meter, Offsets, Progress, Repository
 from distlog.backup.transfers import COPY_BUFFER_SIZE, Transfers, buffer_size
 from distlog.base.object_store.interface import ObjectStore, is_intact
-from distlog.cluster.maintenance.inventory import LostSegment, lost_segments
+from distlog.cluster.archive.inventory import LostSegment, lost_segments
 from distlog.errors import ObjectStoreFailed
 from distlog.state.archive import decode_archives
 from distlog.state.checkpoint import CheckpointImage

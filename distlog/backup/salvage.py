@@ -24,7 +24,7 @@ from distlog.base.object_store.interface import (
     is_intact,
     read_chunks,
 )
-from distlog.cluster.maintenance.archiver import describe_segment
+from distlog.cluster.archive.archiver import describe_segment
 from distlog.errors import ObjectStoreFailed
 from distlog.records.block import ATTRIBUTE_KAFKA, LENGTH, PREFIX_SIZE, Block, crc32c
 from distlog.records.kafka.control import control_batch

@@ -5,9 +5,15 @@ discovery       how nodes find each other
 raft            one voter: pysyncobj, and the rules around it
 replica         drives the voter from the event loop
 forwarding      carries calls from one member to another; pipes: the same for relayed gRPC calls
-coordinators    consumer groups, transactions, users and rules
+rounds          starts the rounds of background work
+access          the policy, users and quotas
+groups          coordinates consumer groups
+transactions    coordinates Kafka's transactions
 reads           reads of local and archived segments, and the status of a node
-maintenance     retention, compaction, archiving and backups
+retention       trims old records
+compaction      keeps the last record of each key
+archive         moves old segments to an object store
+backups         reads out the state of one point in time
 writes          proposes appends and other commands; peers: the interface to the other nodes
 preconditions   changes an object only if it has the version that its caller has seen
 shards          joins several Raft groups into one cluster

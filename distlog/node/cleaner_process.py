@@ -19,7 +19,7 @@ from typing import Any
 import msgpack
 
 from distlog.base.disk import RealDisk
-from distlog.cluster.maintenance.cleaner import (
+from distlog.cluster.compaction.cleaner import (
     CleanBatch,
     CleaningJob,
     PassEnd,
@@ -38,7 +38,7 @@ ALIVE, BATCH, END, DAMAGE, FAILURE = range(5)
 
 
 class CleanerProcess(OnDemandChild):
-    """A `Cleaner` (cluster/maintenance/compaction.py).
+    """A `Cleaner` (cluster/compaction/compaction.py).
 
     The first pass starts the child, and `release` ends it.
     """

@@ -14,7 +14,7 @@ from distlog.node.mirror_times import mirror_problems
 from distlog.node.node import Node
 from distlog.security.tls import Credentials
 from distlog.server.common.gate import Gate
-from distlog.server.grpc.about import About
+from distlog.server.grpc.admin.about import About
 
 # The nodes of a cluster without shards may differ in other flags.  A difference in these lets a
 # client do at one node what the others forbid.

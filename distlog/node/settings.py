@@ -11,11 +11,11 @@ from distlog.base.programs import Programs
 from distlog.base.runtime import Clock, Network, Worker
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.compaction.compaction import Cleaner
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.dns import AskNode, Resolve
 from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
-from distlog.cluster.maintenance.compaction import Cleaner
 from distlog.cluster.reads.read_replicas import NO_OFFER, ReadOffer
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replica.replica import ReplicaSettings

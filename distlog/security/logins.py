@@ -59,7 +59,7 @@ TOO_OPEN = (
 
 
 class KnownUsers(Protocol):
-    """The users of the cluster: `ReplicatedUsers` in distlog/cluster/coordinators/access.py."""
+    """The users of the cluster: `ReplicatedUsers` in distlog/cluster/access/access.py."""
 
     # Called on the event loop when the users may have changed on this node.
     changed: Listeners[[]]

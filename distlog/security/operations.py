@@ -1,6 +1,6 @@
 """The operations that clients can ask for, and the rights that each needs.
 
-This is the only table of permissions.  Every gRPC call (`server/grpc/rpcs.py`) and every
+This is the only table of permissions.  Every gRPC call (`server/grpc/handling/rpcs.py`) and every
 Kafka request (`server/kafka/apis/`) names one row, so a caller needs the same rights by either
 protocol.  A node checks the rights before it looks at a topic or a group, so a refusal reveals
 nothing about them.

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from distlog.cluster.maintenance.store_mark import MARK, write_note
+from distlog.cluster.archive.store_mark import MARK, write_note
 from distlog.cluster.snapshot.install import encode_install_marker
 from distlog.cluster.snapshot.scrub_state import ScrubState, write_scrub_state
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block

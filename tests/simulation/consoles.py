@@ -16,7 +16,7 @@ from distlog.security.logins import Logins
 from distlog.security.policy import Permission
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
-from distlog.server.grpc.node_facts import NodeFacts
+from distlog.server.grpc.admin.node_facts import NodeFacts
 from distlog.server.grpc.services import Services
 from distlog.server.http.limits import ConsoleLimits
 from tests.support.partitions import DEFAULT

@@ -7,8 +7,8 @@ from typing import Any
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.maintenance.cleaner import CleanBatch, PassEnd, clean
-from distlog.cluster.maintenance.compaction import plan_pass
+from distlog.cluster.compaction.cleaner import CleanBatch, PassEnd, clean
+from distlog.cluster.compaction.compaction import plan_pass
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block
 from distlog.records.kafka import KafkaRecord, records_of
 from distlog.records.kafka.fetching import kafka_frames

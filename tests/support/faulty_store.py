@@ -8,7 +8,7 @@ from typing import Literal
 
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectInfo, ObjectStore
-from distlog.cluster.maintenance.heartbeats import FORKED
+from distlog.cluster.archive.heartbeats import FORKED
 from distlog.errors import ObjectStoreFailed
 from distlog.state.configs import NO_CONFIGS
 from distlog.state.settings import TopicSettings

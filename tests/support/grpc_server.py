@@ -19,8 +19,8 @@ from distlog.errors import DistlogError
 from distlog.node.synced_mark import keep_synced_mark
 from distlog.server.common.gate import Gate
 from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.admin.node_facts import NodeFacts
 from distlog.server.grpc.listen import Listener
-from distlog.server.grpc.node_facts import NodeFacts
 from tests.support.one_node import TIMESTAMP_MS, OneNode, one_node
 from tests.support.process_cluster import until
 

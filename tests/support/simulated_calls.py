@@ -31,10 +31,10 @@ from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.grpc.calls import Calls, OpenStreams
-from distlog.server.grpc.context import Origin, StandIn, StreamContext, encoded
-from distlog.server.grpc.intake import Intake
-from distlog.server.grpc.log_service import LogService
+from distlog.server.grpc.handling.calls import Calls, OpenStreams
+from distlog.server.grpc.handling.context import Origin, StandIn, StreamContext, encoded
+from distlog.server.grpc.handling.intake import Intake
+from distlog.server.grpc.log.log_service import LogService
 from tests.support.simulated_network import Address, SimulatedHost, SimulatedNetwork
 
 SERVICE = log_pb2.DESCRIPTOR.services_by_name["Log"]

@@ -5,10 +5,10 @@ from typing import NamedTuple
 from distlog.base.backoff import Backoff
 from distlog.base.display import size_text
 from distlog.base.runtime import Clock
-from distlog.cluster.maintenance.job import Job
 from distlog.cluster.moves.chunks import CHUNK_SIZE_MAX, NEXT_PIECE, PULL, Chunk, Cursor, Pull
 from distlog.cluster.moves.steps import RETRY_DELAY_S, obstacle_of, until
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.rounds import Job
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest

@@ -16,11 +16,11 @@ import math
 from dataclasses import dataclass
 
 from distlog.base.runtime import Clock
-from distlog.cluster.maintenance.job import Job
 from distlog.cluster.moves.copier import CopyProgress
 from distlog.cluster.moves.reports import REPORT, REPORT_WAIT_S, Question, Report
 from distlog.cluster.moves.steps import RETRY_DELAY_S, obstacle_of
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.rounds import Job
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest

@@ -19,11 +19,11 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from distlog.cluster.maintenance.job import paced
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import Dispatcher
 from distlog.cluster.queues.task_names import task_in
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.rounds import paced
 from distlog.errors import InvalidRequest
 from distlog.state.queues.rows import RowArray, Status, are_delayed, are_folded
 from distlog.state.queues.table import Position

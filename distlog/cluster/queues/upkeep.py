@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 from itertools import islice
 
-from distlog.cluster.maintenance.job import Job, paced
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.folding import Folding
 from distlog.cluster.queues.read_ahead import read_ahead
@@ -15,6 +14,7 @@ from distlog.cluster.queues.starts import Starts
 from distlog.cluster.queues.unread_delays import Unread, UnreadDelays
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.rounds import Job, paced
 from distlog.errors import DistlogError
 from distlog.state.queues.rows import Row, Status
 

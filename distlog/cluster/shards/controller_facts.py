@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
+from distlog.cluster.groups.group_coordinator import GroupCoordinator
 from distlog.cluster.reads.status import NodeReport
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.gate import RETRY_DELAY_S

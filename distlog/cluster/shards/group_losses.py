@@ -27,9 +27,9 @@ from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tasks import Tasks, log_failure
 from distlog.base.throttle import Throttle
-from distlog.cluster.coordinators.group_progress import PartitionProgress
-from distlog.cluster.maintenance.job import Job
+from distlog.cluster.groups.group_progress import PartitionProgress
 from distlog.cluster.replica.replica import Replica
+from distlog.cluster.rounds import Job
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.errors import DistlogError
 from distlog.state.groups.stored import CommittedOffset

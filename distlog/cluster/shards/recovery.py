@@ -20,8 +20,8 @@ from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tasks import Tasks
-from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.rounds import Job
 from distlog.cluster.shards.contacts import SILENCE_S, ShardReport
 from distlog.cluster.shards.gate import ShardGate
 from distlog.cluster.shards.holdings import Holdings, holdings_of

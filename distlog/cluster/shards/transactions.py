@@ -12,13 +12,13 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.coordinators.transaction_coordinator import HeldBack, TransactionCoordinator
 from distlog.cluster.forwarding import COUNT_MAX
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.gate import RETRY_DELAY_S
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
+from distlog.cluster.transactions.transaction_coordinator import HeldBack, TransactionCoordinator
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     DistlogError,

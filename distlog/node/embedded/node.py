@@ -25,7 +25,7 @@ from distlog.node.node import Node
 from distlog.node.real import node_settings, real_interfaces
 from distlog.node.settings import NodeSettings, stored_configuration
 from distlog.server.common.limits import ServerLimits
-from distlog.server.grpc.node_facts import NodeFacts
+from distlog.server.grpc.admin.node_facts import NodeFacts
 from distlog.server.grpc.services import Services
 from distlog.storage.data_directory import DataDirectory
 

@@ -25,12 +25,12 @@ from distlog.base.levels import HIGHEST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import SpanCounts
 from distlog.base.version import __version__
-from distlog.cluster.coordinators.group_progress import PartitionProgress
-from distlog.cluster.coordinators.transaction_coordinator import TransactionCoordinator
 from distlog.cluster.discovery.view import Liveness
+from distlog.cluster.groups.group_progress import PartitionProgress
 from distlog.cluster.reads.status import STATES
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.transactions.transaction_coordinator import TransactionCoordinator
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.node.limit_fills import limit_fills
 from distlog.node.logs import LogMemory
@@ -43,7 +43,7 @@ from distlog.node.node import Node
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.quotas import Meters
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.grpc.calls import Calls, CallStats
+from distlog.server.grpc.handling.calls import Calls, CallStats
 from distlog.server.kafka.handling.context import KafkaStats
 from distlog.server.kafka.handling.fetch_sessions import FetchSessions
 from distlog.server.kafka.handling.limits import KafkaLimits

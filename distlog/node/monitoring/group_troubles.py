@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from itertools import chain
 
 from distlog.base.tasks import Tasks
-from distlog.cluster.coordinators.group_progress import (
+from distlog.cluster.groups.group_progress import (
     ForeignProgress,
     PartitionProgress,
     progress_of,
@@ -20,8 +20,8 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.group_losses import Loss
 from distlog.errors import DistlogError
 from distlog.node.monitoring.labels import LABEL_COUNT_MAX, OTHERS
-from distlog.server.grpc.group_lags import ForeignEnds
-from distlog.server.grpc.group_stalls import behind_in, stalled_ms
+from distlog.server.grpc.groups.group_lags import ForeignEnds
+from distlog.server.grpc.groups.group_stalls import behind_in, stalled_ms
 
 # The alert DistlogGroupStalled has the same limit.  Younger stalls get a series only if there is
 # room.

@@ -7,7 +7,7 @@ import logging
 
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
-from distlog.cluster.coordinators.access import ReplicatedPolicy
+from distlog.cluster.access.access import ReplicatedPolicy
 from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import is_signed_by, names_in
 from distlog.security.peer_name import peer_name_problem

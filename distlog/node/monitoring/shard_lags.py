@@ -11,7 +11,7 @@ import msgspec
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tasks import Tasks
-from distlog.cluster.coordinators.group_progress import (
+from distlog.cluster.groups.group_progress import (
     ForeignProgress,
     PartitionProgress,
     progress_in,

@@ -7,7 +7,7 @@ insists.  The replicated state has no such check, because it does not know the c
 
 from collections.abc import Sequence
 
-from distlog.cluster.coordinators.access import ReplicatedPolicy
+from distlog.cluster.access.access import ReplicatedPolicy
 from distlog.errors import InvalidRequest
 from distlog.security.authorizer import Authorizer
 from distlog.security.enforcer import PolicyEnforcer

@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from distlog.base.tasks import Failed, log_failure
-from distlog.cluster.coordinators.access import ReplicatedPolicy
+from distlog.cluster.access.access import ReplicatedPolicy
 from distlog.cluster.replica.staleness import STALE
 from distlog.errors import DistlogError
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog

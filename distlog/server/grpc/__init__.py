@@ -1,50 +1,19 @@
 """The gRPC server of a node: the calls of clients, and the errors that they get.
 
-    listen              binds the address, builds the server, and stops it
-    core                the server: drives grpcio's core from the event loop
-    connections         warns when the server refuses new connections
-    relaying/           runs a call at another node, if its header asks for that
-    services            all services, without an address; an embedded node calls them directly
-      calls             runs every call: finds its handler, turns errors into statuses, logs
-                        internal errors, and ends streams when the node stops
-        rpcs            one row for each call: its rights, its scope and its limits
-        context         the `Call` that each handler gets
-        admission       admits a call by its row
-          login         identifies the caller for the gate
-          permissions   checks the resources that a request names
-        intake          decides when a call may receive its requests
-          untrusted     makes callers without a right read in turns
-        shard_routes    refuses the calls of other shards, and of clients that know no shards
-        throttling      makes calls and streams wait for their quotas
-        traced          the spans of calls
-      log_service       the service log.v1.Log
-        produce         Produce
-        produce_streams ProduceStream and ProduceBatch
-        joined_records  lets the waiting records of a ProduceStream share a command
-        blocks          checks the records of writes
-        bundles         splits and joins the messages of ProduceBatch
-        stream_budget   limits the memory for writes
-        consume         Consume, ConsumeStream, ConsumeRecords and ConsumeBatch
-        rendering       turns stored batches into their responses
-        heartbeats      tells waiting readers that the node is alive
-        read_budget     limits the memory for clients that read slowly
-      cluster_service   the service log.v1.Cluster
-        topic_descriptions  DescribeTopic and ListTopics
-        topic_watches   WatchTopic
-        access_calls    the calls for the policy and for users
-        quota_calls     the calls that set and show quotas
-        mirror_call     AppendMirrored
-        backup_call     Backup: streams the state of one instant
-        shard_calls     the calls that show and change shards; move_calls: the same for moves
-        about           facts about the process, for Status
-      group_service     the service log.v1.Groups
-      queue_service     the service log.v1.Queues; queue_admin_calls: its administrative calls
-        work_call       the stream of one worker
-        job_calls       the calls for workers without a stream; job_locks: their part on a shard
-      schema_service    the service log.v1.Schemas
-      health            grpc.health.v1, computed for each request
-      reflection        lists the services for tools
-    requests            parses a request, and finds the topic and the partition that it names
+A part imports only the parts listed below it.
+
+    listen      binds the address, builds the server, and stops it
+    relaying/   runs a call at another node, if its header asks for that
+    services    all services, without an address; an embedded node calls them directly
+    admin/      the service log.v1.Cluster
+    schemas/    the service log.v1.Schemas
+    queues/     the service log.v1.Queues
+    log/        the service log.v1.Log
+    groups/     the service log.v1.Groups
+    health      grpc.health.v1, computed for each request
+    reflection  lists the services for tools
+    transport/  the connections, on grpcio's core
+    handling/   the steps that all calls share: admission, limits and errors
 
     request -> calls -> service -> Writes.propose_append -> future -> response
                  ^                                                |

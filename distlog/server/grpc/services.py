@@ -21,22 +21,22 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.quotas import Meters
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.grpc.access_calls import PolicyCalls
-from distlog.server.grpc.calls import Calls, CallStats, OpenStreams, refuse_unknown_method
-from distlog.server.grpc.cluster_service import ClusterService
-from distlog.server.grpc.context import Handler, Metadata
-from distlog.server.grpc.group_service import GroupService
+from distlog.server.grpc.admin.access_calls import PolicyCalls
+from distlog.server.grpc.admin.cluster_service import ClusterService
+from distlog.server.grpc.admin.identity_call import IdentityCall
+from distlog.server.grpc.admin.mirror_call import MirrorCall
+from distlog.server.grpc.admin.node_facts import NO_FACTS, NodeFacts
+from distlog.server.grpc.admin.quota_calls import QuotaCalls
+from distlog.server.grpc.groups.group_service import GroupService
+from distlog.server.grpc.handling.calls import Calls, CallStats, OpenStreams, refuse_unknown_method
+from distlog.server.grpc.handling.context import Handler, Metadata
+from distlog.server.grpc.handling.intake import Intake
+from distlog.server.grpc.handling.shard_routes import ShardRoutes
 from distlog.server.grpc.health import Health
-from distlog.server.grpc.identity_call import IdentityCall
-from distlog.server.grpc.intake import Intake
-from distlog.server.grpc.log_service import LogService
-from distlog.server.grpc.mirror_call import MirrorCall
-from distlog.server.grpc.node_facts import NO_FACTS, NodeFacts
-from distlog.server.grpc.queue_service import QueueService
-from distlog.server.grpc.quota_calls import QuotaCalls
+from distlog.server.grpc.log.log_service import LogService
+from distlog.server.grpc.queues.queue_service import QueueService
 from distlog.server.grpc.reflection import Reflection
-from distlog.server.grpc.schema_service import SchemaService
-from distlog.server.grpc.shard_routes import ShardRoutes
+from distlog.server.grpc.schemas.schema_service import SchemaService
 
 LOG = log_pb2.DESCRIPTOR.services_by_name["Log"]
 CLUSTER = log_pb2.DESCRIPTOR.services_by_name["Cluster"]

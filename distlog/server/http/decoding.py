@@ -10,7 +10,7 @@ from distlog.cluster.schemas.decoder import TOO_MUCH, Decoded
 from distlog.records.kafka import KafkaRecord
 from distlog.schemas.wire import unframe
 from distlog.security.operations import Operation
-from distlog.server.grpc.schema_service import readable_use
+from distlog.server.grpc.schemas.schema_service import readable_use
 from distlog.server.http import schemas
 from distlog.server.http.filters import Filter, filter_of
 from distlog.server.http.gateway import Gateway

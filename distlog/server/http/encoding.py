@@ -12,8 +12,8 @@ from distlog.cluster.schemas.jobs import NewValue
 from distlog.errors import InvalidRequest
 from distlog.schemas.wire import KEY_HEADER, VALUE_HEADER
 from distlog.security.operations import Operation
-from distlog.server.grpc.schema_service import readable_use
-from distlog.server.grpc.throttling import SCHEMA_JOB_S
+from distlog.server.grpc.handling.throttling import SCHEMA_JOB_S
+from distlog.server.grpc.schemas.schema_service import readable_use
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.routing import Call

@@ -25,7 +25,7 @@ from distlog.security.subject import ANONYMOUS, auth_context_of, subject_of
 from distlog.security.users import User
 from distlog.security.whole_subject import whole_subject_in
 from distlog.server.common.gate import Gate
-from distlog.server.grpc.login import log_in, log_in_by_token
+from distlog.server.grpc.handling.login import log_in, log_in_by_token
 from distlog.server.http.gateway import Caller
 from distlog.server.http.limits import ConsoleLimits
 from distlog.server.http.routing import Call, Route

@@ -11,7 +11,7 @@
     consumer_protocol.py   the encoding of all members' subscriptions and assignments
 
 There is no clock, socket, disk or event loop here.  Each method receives the time, and responds
-through a callback that came with the request.  `cluster/coordinators/group_coordinator.py` runs the
+through a callback that came with the request.  `cluster/groups/group_coordinator.py` runs the
 groups on the leader, and `group_lifetime.py` in the same package expires them.
 
 Invariants:

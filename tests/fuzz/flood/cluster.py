@@ -14,7 +14,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.login import login_metadata
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.reads.status import SegmentLimits
 from distlog.errors import GroupNotFound, QueueNotFound, TopicExists
 from distlog.node.embedded.channel import InProcessContext
@@ -28,7 +28,7 @@ from distlog.security.passwords import Mechanism, credential_of, salted
 from distlog.security.policy import Permission
 from distlog.security.users import StoredUser
 from distlog.server.common.authorization import Authorization, AuthorizationSettings
-from distlog.server.grpc import context as contexts
+from distlog.server.grpc.handling import context as contexts
 from distlog.server.grpc.services import Services
 from distlog.server.kafka.listen import KafkaListener
 from distlog.server.kafka.steps.topic_ids import find_uuid

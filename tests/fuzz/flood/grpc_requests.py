@@ -13,8 +13,8 @@ from distlog.api.log.v1 import log_pb2
 from distlog.records.block import Block
 from distlog.records.kafka.mirrored import BATCH_COUNT_MAX
 from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.queues.work_call import NAMED_COUNT_MAX
 from distlog.server.grpc.services import CLUSTER, GROUPS, HEALTH, LOG, QUEUES, REFLECTION, SCHEMAS
-from distlog.server.grpc.work_call import NAMED_COUNT_MAX
 from distlog.state.groups.limits import SESSIONS
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, Draw
 from tests.support.mirrored import SOURCE, batches_of, record_at

@@ -5,8 +5,8 @@ from functools import partial
 from typing import Any
 
 from distlog.base.object_store.urls import parse_url
-from distlog.cluster.maintenance.archiver import describe_segment
-from distlog.cluster.maintenance.heartbeats import parse_heartbeat
+from distlog.cluster.archive.archiver import describe_segment
+from distlog.cluster.archive.heartbeats import parse_heartbeat
 from distlog.errors import CorruptBatch, InvalidRequest
 from distlog.records.block import Block
 from distlog.state.archive import Archive, ArchivedSegment, decode_archives, encode_archives

@@ -8,7 +8,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Run, batch_of
 from distlog.errors import AnswerInvalid, Unreachable
 from distlog.records.block import crc32c
-from distlog.server.grpc.rendering import serialized_run
+from distlog.server.grpc.log.rendering import serialized_run
 from tests.fuzz.parsers.parser import Parser
 from tests.support.runs import small_blocks, stored_batches
 

@@ -9,7 +9,7 @@ from distlog.backup.manifest import segment_key
 from distlog.backup.node_stream import NodeStream
 from distlog.backup.repository import Repository
 from distlog.backup.upload import Upload
-from distlog.server.grpc.backup_call import _answer
+from distlog.server.grpc.admin.backup_call import _answer
 from distlog.storage.segment_object import encode_segments
 
 

@@ -8,12 +8,12 @@ import grpc.aio
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.maintenance.backups import FrozenState
+from distlog.cluster.backups.backups import FrozenState
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import CorruptBatch, InvalidRequest, Overloaded
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
-from distlog.server.grpc import backup_call
+from distlog.server.grpc.admin import backup_call
 from distlog.server.grpc.services import Services
 from distlog.state.checkpoint import decode_checkpoint
 from distlog.storage.segment_files import STORE, list_segments, segment_path

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from distlog.celery.protocol import Action, Cancel, SetPrefetch
-from distlog.server.grpc.work_call import WorkCall
+from distlog.server.grpc.queues.work_call import WorkCall
 from tests.simulation.celery.programs import BUDGET_ID, Program
 from tests.support.running import run_by
 from tests.support.stories import simulated

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from distlog.errors import DistlogError, Overloaded
-from distlog.server.grpc.work_call import WorkCall
+from distlog.server.grpc.queues.work_call import WorkCall
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded

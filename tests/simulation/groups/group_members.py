@@ -11,7 +11,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,

@@ -6,7 +6,7 @@ from itertools import accumulate
 
 import pytest
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import (
     GroupMemberUnknown,

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from distlog.cluster.coordinators import group_commits
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups import group_commits
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotEmpty, NoLeader, NotLeader
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import CommitOffsets, StoreGroup

@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import ObjectStoreFailed, Overloaded
 from distlog.node import limit_fills
@@ -22,7 +22,7 @@ from distlog.security.files import DiskFileReader
 from distlog.security.policy import Permission
 from distlog.security.tls import Credentials
 from distlog.server.common.authorization import follow_policy
-from distlog.server.grpc import group_service
+from distlog.server.grpc.groups import group_service
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.commands import CommitOffsets, StoreGroup
 from distlog.state.configs import MIRROR_SYNCED

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.shards import group_losses
 from distlog.cluster.shards.group_losses import MEMORY_MS, PRECISION_MS, History, Loss
 from distlog.server.common import findings

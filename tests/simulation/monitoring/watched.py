@@ -24,7 +24,7 @@ from distlog.node.monitoring.monitor import Monitor
 from distlog.node.self_report import ProcessFacts, Vitals
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
-from distlog.server.grpc.node_facts import NodeFacts
+from distlog.server.grpc.admin.node_facts import NodeFacts
 from distlog.server.grpc.services import Services
 from tests.simulation.shards.kafka_client import Kafka
 from tests.support.prometheus import RULES, promtool

@@ -13,7 +13,7 @@ from distlog.client.shard_admin import remove_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.cluster.writes import Writes
 from distlog.errors import OutcomeUnknown, ProducerFenced, ProducerUnknown, RecordTooLarge
-from distlog.server.grpc.produce import ProduceCalls
+from distlog.server.grpc.log.produce import ProduceCalls
 from distlog.state.producers import HEAD, ProducerTable
 from distlog.state.shards.records import MovePhase
 from tests.simulation.moves import moving

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from distlog.cluster.maintenance import heartbeats
+from distlog.cluster.archive import heartbeats
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import NoLeader, ObjectStoreFailed
 from distlog.storage.journal.durability import Durability

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from distlog.cluster.maintenance.archiver import describe_segment
+from distlog.cluster.archive.archiver import describe_segment
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.errors import ObjectStoreFailed
 from distlog.records.block import Block

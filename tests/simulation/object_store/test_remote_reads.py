@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from distlog.cluster.maintenance.archiver import describe_segment
+from distlog.cluster.archive.archiver import describe_segment
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.records.block import Block
 from distlog.state.archive import Archive

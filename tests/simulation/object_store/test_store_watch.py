@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from distlog.cluster.maintenance.archiver import RECOUNT_S
+from distlog.cluster.archive.archiver import RECOUNT_S
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import ObjectStoreFailed
 from distlog.state.settings import SettingsChange

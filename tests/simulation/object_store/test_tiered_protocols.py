@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from distlog.cluster.maintenance import archiver
+from distlog.cluster.archive import archiver
 from distlog.cluster.reads.remote_reads import STALL_S
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import ObjectStoreFailed

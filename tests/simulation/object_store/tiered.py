@@ -2,7 +2,7 @@
 
 import asyncio
 
-from distlog.cluster.maintenance.heartbeats import INTERVAL_MIN_S, MISSED_COUNT_MAX
+from distlog.cluster.archive.heartbeats import INTERVAL_MIN_S, MISSED_COUNT_MAX
 from distlog.cluster.reads import download_lane, remote_reads
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings

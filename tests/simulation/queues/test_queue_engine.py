@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.queues.outcomes import Action
 from distlog.errors import DistlogError, GroupNotEmpty, GroupProtocolMismatch, InvalidRequest
 from distlog.records.block import Block

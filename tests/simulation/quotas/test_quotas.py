@@ -24,10 +24,10 @@ from distlog.records.block import Block
 from distlog.records.kafka.unpacking import GZIP
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.quotas import BURST_S, CREDIT_S, Meters
-from distlog.server.grpc import consume
-from distlog.server.grpc.context import StreamContext
+from distlog.server.grpc.handling.context import StreamContext
+from distlog.server.grpc.handling.throttling import LISTED_BYTE_S, SCHEMA_JOB_S
+from distlog.server.grpc.log import consume
 from distlog.server.grpc.services import Services
-from distlog.server.grpc.throttling import LISTED_BYTE_S, SCHEMA_JOB_S
 from distlog.server.http.merge import Merge
 from distlog.state.commands import ChangeQuota
 from distlog.state.quotas import QUOTA_COUNT_MAX, TIME, QuotaEntity, QuotaTable

@@ -13,7 +13,7 @@ import grpc.aio
 from distlog.api.route import ROUTE, member_route
 from distlog.api.status import DETAILS_KEY, error_from_status
 from distlog.errors import OutcomeUnknown
-from distlog.server.grpc.context import StreamContext, encoded
+from distlog.server.grpc.handling.context import StreamContext, encoded
 from distlog.server.grpc.relaying.entry_node import RelayEntry
 from distlog.server.grpc.relaying.rights import RelaySettings
 from distlog.server.grpc.relaying.target import Relaying, RelayTarget

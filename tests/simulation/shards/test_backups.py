@@ -13,9 +13,9 @@ from distlog.client.admin import routing_of
 from distlog.client.shard_admin import replace_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.member_name import MemberName
-from distlog.cluster.coordinators import group_lifetime
-from distlog.cluster.coordinators.group_offsets import NewOffset
-from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
+from distlog.cluster.backups.write_pause import PAUSE_MAX_S, WritePause
+from distlog.cluster.groups import group_lifetime
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.replica import leader_clock
 from distlog.cluster.shards import publisher
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable

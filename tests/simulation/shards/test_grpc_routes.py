@@ -11,8 +11,8 @@ from distlog.client.transport.attempts import read_error
 from distlog.client.transport.member_name import MemberName
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import InvalidRequest, NoLeader, NotLeader, WrongShard
-from distlog.server.grpc.requests import BY_KEY
-from distlog.server.grpc.rpcs import RPCS, Scope
+from distlog.server.grpc.handling.requests import BY_KEY
+from distlog.server.grpc.handling.rpcs import RPCS, Scope
 from tests.simulation.moves import moving
 from tests.simulation.shards.python_clients import PlainStubs, any_client, values_in
 from tests.support.running import run_by

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.errors import OutcomeUnknown
 from distlog.node.monitoring import collector, shard_lags
 from distlog.node.monitoring.labels import LABEL_COUNT_MAX

@@ -7,7 +7,7 @@ import pytest
 from distlog.api.shards import knows_shards
 from distlog.client.admin import all_servers, at_shard, list_available, routing_of
 from distlog.errors import InvalidRequest, PartitionNotFound, ShardUnavailable, TopicNotFound
-from distlog.server.grpc.topic_descriptions import TopicDescriptions
+from distlog.server.grpc.admin.topic_descriptions import TopicDescriptions
 from tests.simulation.shards.python_clients import any_client, client_at, spread, values_in
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from distlog.cluster.coordinators import group_lifetime
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups import group_lifetime
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.replica import leader_clock
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import InvalidRequest

@@ -7,8 +7,8 @@ from string import ascii_lowercase
 
 import pytest
 
-from distlog.cluster.maintenance import compaction
-from distlog.cluster.maintenance.cleaner import CleaningJob
+from distlog.cluster.compaction import compaction
+from distlog.cluster.compaction.cleaner import CleaningJob
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replicated_log import ReplicatedLog

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from distlog.cluster.coordinators.group_offsets import GroupOffsets
-from distlog.cluster.coordinators.transaction_coordinator import TransactionCoordinator
+from distlog.cluster.groups.group_offsets import GroupOffsets
 from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.transactions.transaction_coordinator import TransactionCoordinator
 from distlog.errors import DistlogError, TransactionStateInvalid
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition

@@ -90,7 +90,9 @@ def test_path_covers_leader_and_follower(protocol: str, capsys: pytest.CaptureFi
     }
     assert set(paths) >= {("Produce", "leader"), ("Produce", "follower"), ("Consume", "leader")}
     assert paths["Produce", "leader"]["us"] > 0
-    service = {"grpc": "server/grpc/produce.py", "kafka": "server/kafka/apis/produce.py"}[protocol]
+    service = {"grpc": "server/grpc/log/produce.py", "kafka": "server/kafka/apis/produce.py"}[
+        protocol
+    ]
     leader, follower = (
         [each["file"] for each in paths["Produce", role]["files"]]
         for role in ("leader", "follower")

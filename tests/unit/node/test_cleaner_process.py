@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from distlog.base.disk import RealDisk
-from distlog.cluster.maintenance.cleaner import CleanBatch, CleaningJob, PassEnd, Step, clean
-from distlog.cluster.maintenance.compaction import plan_pass
+from distlog.cluster.compaction.cleaner import CleanBatch, CleaningJob, PassEnd, Step, clean
+from distlog.cluster.compaction.compaction import plan_pass
 from distlog.errors import CorruptBatch
 from distlog.node.child import can_start_python
 from distlog.node.cleaner_process import CleanerProcess

@@ -35,10 +35,10 @@ from distlog.security.policy_file import PolicyFile
 from distlog.security.tls import Credentials
 from distlog.server.common import authorization
 from distlog.server.common.gate import Gate
-from distlog.server.grpc import certificate_watch
-from distlog.server.grpc.certificate_watch import CertificateWatch
-from distlog.server.grpc.connections import ConnectionWatch
-from distlog.server.grpc.consume import ConsumeCalls
+from distlog.server.grpc.log.consume import ConsumeCalls
+from distlog.server.grpc.transport import certificate_watch
+from distlog.server.grpc.transport.certificate_watch import CertificateWatch
+from distlog.server.grpc.transport.connections import ConnectionWatch
 from distlog.server.kafka import connection, listen
 from distlog.server.kafka.connection import Connections
 from tests.support import kafka_server

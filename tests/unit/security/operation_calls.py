@@ -12,7 +12,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.errors import NoLeader, NotAuthorized
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Permission
-from distlog.server.grpc.rpcs import RPCS
+from distlog.server.grpc.handling.rpcs import RPCS
 from distlog.server.http.gateway import Gateway
 from distlog.server.kafka.steps.acl_view import AclOperation
 from distlog.server.kafka.table import APIS

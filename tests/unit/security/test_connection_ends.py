@@ -19,8 +19,8 @@ from distlog.node.config import ServeConfig
 from distlog.security.certificates import early_end_s
 from distlog.security.files import DiskFileReader
 from distlog.security.tls import POLL_INTERVAL_S, Credentials
-from distlog.server.grpc import certificate_watch
 from distlog.server.grpc.listen import Listener
+from distlog.server.grpc.transport import certificate_watch
 from tests.support.authorities import Pki
 from tests.support.one_node import one_node
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from aiokafka.record.memory_records import MemoryRecords
 
-from distlog.cluster.maintenance import cleaner
+from distlog.cluster.compaction import cleaner
 from distlog.errors import InvalidRequest, OffsetMismatch, TopicNotFound
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
 from distlog.records.kafka import KafkaRecord, sparse

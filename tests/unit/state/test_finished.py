@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.cluster.maintenance.finished import plan_steps
+from distlog.cluster.retention.finished import plan_steps
 from distlog.errors import DistlogError
 from distlog.records.block import Block
 from distlog.state.commands import (

@@ -12,9 +12,10 @@ from distlog.api.route import ROUTE
 from distlog.base.tasks import Tasks
 from distlog.cluster.pipes import CREDIT_SIZE, PIECE_SIZE_MAX, Kind, Multiplexer, Pipe, PipeBroken
 from distlog.errors import DistlogError, InvalidRequest, NotAuthenticated, NotRelayed, ShuttingDown
-from distlog.server.grpc.calls import free_frames
-from distlog.server.grpc.context import GrpcContext, Handler, Metadata
-from distlog.server.grpc.read_budget import UNCOUNTED_SIZE_MAX, client_of
+from distlog.server.grpc.handling.calls import free_frames
+from distlog.server.grpc.handling.context import GrpcContext, Handler, Metadata
+from distlog.server.grpc.handling.read_budget import UNCOUNTED_SIZE_MAX, client_of
+from distlog.server.grpc.handling.rpcs import RPCS
 from distlog.server.grpc.relaying.messages import (
     CODES,
     TIMEOUT_MAX_S,
@@ -25,7 +26,6 @@ from distlog.server.grpc.relaying.messages import (
     unpack,
 )
 from distlog.server.grpc.relaying.target import Relaying, RelayTarget
-from distlog.server.grpc.rpcs import RPCS
 from distlog.server.grpc.services import Services
 
 # Health and reflection describe the node that the client has reached, so they ignore the header.

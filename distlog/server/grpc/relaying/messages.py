@@ -8,7 +8,7 @@ import grpc
 import msgspec
 
 from distlog.cluster.pipes import PipeBroken
-from distlog.server.grpc.context import Metadata
+from distlog.server.grpc.handling.context import Metadata
 
 CODES = {code.value[0]: code for code in grpc.StatusCode}
 # gRPC's values of metadata are bytes if the name has this ending, and otherwise text.

@@ -8,7 +8,7 @@ from distlog.errors import InvalidRequest
 from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
-from distlog.server.grpc.requests import check_topic
+from distlog.server.grpc.handling.requests import check_topic
 from distlog.server.http import schemas
 from distlog.server.http.decoding import RecordDecoder
 from distlog.server.http.filters import bytes_of

@@ -18,7 +18,7 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.security.operations import Operation
 from distlog.server.common.gate import Access
-from distlog.server.grpc.requests import check_topic
+from distlog.server.grpc.handling.requests import check_topic
 from distlog.server.http import schemas
 from distlog.server.http.decoding import RecordDecoder
 from distlog.server.http.filters import EVERYTHING, Filter, bytes_of

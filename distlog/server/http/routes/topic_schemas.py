@@ -16,8 +16,8 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.gate import Access
-from distlog.server.grpc.requests import check_topic
-from distlog.server.grpc.schema_service import readable_use
+from distlog.server.grpc.handling.requests import check_topic
+from distlog.server.grpc.schemas.schema_service import readable_use
 from distlog.server.http import schemas
 from distlog.server.http.decoding import RecordDecoder
 from distlog.server.http.filters import EVERYTHING

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Sequence
 from functools import lru_cache
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.errors import (
     DistlogError,
     GroupGenerationOld,

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirmed_refusal

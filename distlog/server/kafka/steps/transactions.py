@@ -3,7 +3,7 @@
 from collections.abc import Awaitable
 
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.coordinators.transaction_coordinator import ConnectionOutdated
+from distlog.cluster.transactions.transaction_coordinator import ConnectionOutdated
 from distlog.errors import (
     DistlogError,
     InvalidRequest,

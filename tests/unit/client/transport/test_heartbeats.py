@@ -9,8 +9,8 @@ from distlog.client import Client
 from distlog.client.consuming import partition_reader
 from distlog.client.transport import streams, timeouts
 from distlog.client.transport.lines import Line
-from distlog.server.grpc import consume, heartbeats
-from distlog.server.grpc.context import encoded
+from distlog.server.grpc.handling.context import encoded
+from distlog.server.grpc.log import consume, heartbeats
 from tests.support.grpc_server import serve
 from tests.support.kafka_server import until
 from tests.support.running import run_by

@@ -16,9 +16,9 @@ from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
+from distlog.server.grpc.handling.calls import Calls, CallStats, OpenStreams
+from distlog.server.grpc.handling.intake import Intake
 from distlog.server.grpc.health import ALIVE, LEADER, READY, SERVING, Health
-from distlog.server.grpc.intake import Intake
 from distlog.server.http.monitoring import Page
 from tests.support.replica_nodes import NodeCluster, on_virtual_time
 from tests.support.simulated_cluster import SimulatedCluster

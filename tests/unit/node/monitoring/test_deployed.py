@@ -8,7 +8,7 @@ import pytest
 
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring.metrics import METRICS
-from distlog.server.grpc.calls import CallStats
+from distlog.server.grpc.handling.calls import CallStats
 from tests.support.dashboard import is_known, panels, queries
 from tests.support.prometheus import DEPLOY, ROOT, RULES, needs_prometheus, promtool
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from distlog.base.histogram import Histogram
-from distlog.cluster.coordinators.group_offsets import NewOffset
+from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.node.monitoring.collector import (
     GROUP_REFRESH_COUNT,
     OTHERS,
@@ -21,7 +21,7 @@ from distlog.node.monitoring.collector import (
 from distlog.node.monitoring.labels import LABEL_COUNT_MAX
 from distlog.node.monitoring.metrics import COUNTER, GAUGE, HISTOGRAM, METRICS, Metric
 from distlog.records.block import Block
-from distlog.server.grpc.calls import CallStats
+from distlog.server.grpc.handling.calls import CallStats
 from distlog.storage.segment_files import SegmentLimits
 from docs.generate.metrics_page import PAGE, written
 from tests.support.one_node import OneNode, on_node

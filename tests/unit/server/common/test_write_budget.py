@@ -12,8 +12,8 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.server.common.limits import MIB, ServerLimits
 from distlog.server.common.write_budget import BudgetShare, WriteBudget
-from distlog.server.grpc import stream_budget
-from distlog.server.grpc.stream_budget import StreamBudget
+from distlog.server.grpc.handling import stream_budget
+from distlog.server.grpc.handling.stream_budget import StreamBudget
 from tests.support.grpc_server import Serving, serve
 from tests.support.running import run_by
 from tests.support.virtual_loop import VirtualLoop

@@ -58,7 +58,7 @@ async def test_one_of_concurrent_nodes_gets_port() -> None:
 
 
 def test_full_grpc_server_warns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("distlog.server.grpc.connections.POLL_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.server.grpc.transport.connections.POLL_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
     logger = logging.getLogger("distlog.server.connections")
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
@@ -238,7 +238,7 @@ async def served(port: int) -> bool:
 def test_both_ends_report_connection_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("distlog.server.grpc.connections.POLL_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.server.grpc.transport.connections.POLL_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
     logger = logging.getLogger("distlog.server.connections")
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])

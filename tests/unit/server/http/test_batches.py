@@ -5,7 +5,7 @@ import pytest
 from kafka.partitioner.default import murmur2
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server.grpc.blocks import WriteRules, block_of_records
+from distlog.server.grpc.log.blocks import WriteRules, block_of_records
 from distlog.server.http import schemas
 from distlog.server.http.routes.writing import fill_message
 from tests.simulation.consoles import Console

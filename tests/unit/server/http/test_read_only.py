@@ -1,6 +1,6 @@
 """A read-only port refuses by operation, wherever the leader is."""
 
-from distlog.server.grpc.rpcs import RPCS
+from distlog.server.grpc.handling.rpcs import RPCS
 from distlog.server.http.gateway import only_reads
 from tests.simulation.consoles import Console
 from tests.support.running import run_by

@@ -1,0 +1,103 @@
+"""The calls by key: ConsumeKey reads a key's records, and TransactIf appends conditionally."""
+
+import contextlib
+from collections.abc import Iterator
+from functools import partial
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.keys.conditions import KeyCondition
+from distlog.cluster.keys.reads import KeyPage, home_of
+from distlog.cluster.reads.status import Consistency
+from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.errors import InvalidRequest, NoLeader
+from distlog.records.partitions import TopicPartition
+from distlog.server.common.deadlines import confirm, write_deadline
+from distlog.server.common.gate import Access
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.handling.context import Call
+from distlog.server.grpc.handling.permissions import shown_transaction
+from distlog.server.grpc.handling.read_budget import ReadBudget
+from distlog.server.grpc.handling.requests import check_partition_count, partition_of
+from distlog.server.grpc.log.consume import consistency_of
+from distlog.server.grpc.log.rendering import kafka_response
+from distlog.server.grpc.log.transact import TransactCall
+
+
+class KeyCalls:
+    def __init__(
+        self, log: ReplicatedLog, limits: ServerLimits, transact: TransactCall, budget: ReadBudget
+    ) -> None:
+        self._log = log
+        self._limits = limits
+        self._transact = transact
+        self._read_budget = budget
+
+    async def transact_if(
+        self, request: log_pb2.TransactIfRequest, call: Call
+    ) -> log_pb2.TransactResponse:
+        """Write all parts if all conditions hold; answer when they are acknowledged."""
+        appends = await self._transact.appends_of(request)
+        if any(each.append >= len(appends) for each in request.conditions):
+            raise InvalidRequest("conditions", "each must name an append, by its number from 0")
+        conditions = [
+            KeyCondition(appends[each.append].partition, each.key, each.if_offset)
+            for each in request.conditions
+        ]
+        complete = partial(self._transact.completed, request=request)
+        wait_s = self._limits.read_timeout_s
+        with shown_to(call.access):
+            async with write_deadline(wait_s + self._limits.write_timeout_s):
+                result = await self._log.key_conditions.append(
+                    appends, conditions, complete, wait_s
+                )
+        return log_pb2.TransactResponse(
+            base_offsets=result.base_offsets, duplicate=result.duplicate
+        )
+
+    async def consume_key(
+        self, request: log_pb2.ConsumeKeyRequest, call: Call
+    ) -> log_pb2.ConsumeKeyResponse:
+        """Return one page of a key's records, or its last record."""
+        topic = partition_of(request).topic
+        if request.offset and (request.from_earliest or request.latest_only):
+            raise InvalidRequest("offset", "does not go with from_earliest or latest_only")
+        if consistency_of(request) is Consistency.LOCAL:
+            await self._log.reads.await_commit()
+        else:
+            await confirm(self._log, self._limits.read_timeout_s)
+        with shown_to(call.access):
+            return await self._read_budget.counted(call, partial(self._read, topic, request))
+
+    async def _read(
+        self, topic: str, request: log_pb2.ConsumeKeyRequest
+    ) -> log_pb2.ConsumeKeyResponse:
+        check_partition_count(self._log, request)
+        partition_count = self._log.reads.partition_count(topic)
+        name = TopicPartition(topic, request.partition)
+        if not request.HasField("partition"):
+            name = TopicPartition(topic, home_of(request.key, partition_count))
+        reads = self._log.key_reads
+        limit = reads.limit([name], self._limits.read_timeout_s)
+        if request.latest_only:
+            last = await reads.last_record(name, request.key, limit)
+            page = KeyPage([] if last is None else [last], None)
+        else:
+            start = None if request.from_earliest else request.offset
+            page = await reads.history(name, request.key, start, limit)
+        return log_pb2.ConsumeKeyResponse(
+            records=[kafka_response(each, name.partition) for each in page.records],
+            next_offset=page.next_offset,
+            partition=name.partition,
+            partition_count=partition_count,
+            topic_id=self._log.reads.topic_id(topic),
+        )
+
+
+@contextlib.contextmanager
+def shown_to(access: Access | None) -> Iterator[None]:
+    """Let an error name an open transaction only if the caller may describe it."""
+    try:
+        yield
+    except NoLeader as error:
+        error.transactional_id = shown_transaction(access, error.transactional_id)
+        raise

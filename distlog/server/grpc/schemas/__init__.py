@@ -1,0 +1,1 @@
+"""The service log.v1.Schemas: the schema registry."""

@@ -1,0 +1,175 @@
+"""The server on grpcio's core, with handlers of its own."""
+
+import asyncio
+import contextvars
+import threading
+from contextlib import asynccontextmanager
+
+import grpc
+import grpc.aio
+import pytest
+
+from distlog.api.status import status_of
+from distlog.errors import InternalError
+from distlog.server.common.limits import MIB, ServerLimits
+from distlog.server.grpc.listen import server_options
+from distlog.server.grpc.transport import core
+from tests.support.grpc_server import drain_calls, eventually, open_channel, refusal
+
+CALLER = contextvars.ContextVar("caller", default=b"nobody")
+
+
+@asynccontextmanager
+async def serving(handler, call_count_max=1000):
+    """Yield a server that runs `handler` for each call, a channel, and the reported bugs."""
+    bugs = []
+
+    def report_bug(path):
+        bugs.append(path)
+        return status_of(InternalError("1"))
+
+    options = server_options(ServerLimits())
+    server = core.Server(lambda _path, _metadata: handler, options, call_count_max, report_bug)
+    async with open_channel(server.start("127.0.0.1:0", None)) as channel:
+        try:
+            yield server, channel, bugs
+        finally:
+            await server.stop(0)
+    await drain_calls()
+    assert not server.calls
+
+
+async def echo(_request, context):
+    return await context.read()
+
+
+async def test_calls_share_no_context_variables():
+    async def handler(_request, context):
+        inherited = CALLER.get()
+        CALLER.set(await context.read())
+        await context.read()
+        return inherited + b" " + CALLER.get()
+
+    CALLER.set(b"the starter")
+    async with serving(handler) as (_, channel, _):
+        names = [b"%d" % number for number in range(50)]
+        responses = await asyncio.gather(*map(channel.unary_unary("/a/B"), names))
+    assert responses == [b"nobody " + name for name in names]
+
+
+async def test_more_callers_than_a_connection_allows_wait():
+    async with serving(echo) as (_, channel, _):
+        requests = [b"%d" % number for number in range(500)]
+        assert await asyncio.gather(*map(channel.unary_unary("/a/B"), requests)) == requests
+
+
+@pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
+async def test_compressed_request_arrives_unpacked(compression):
+    async with serving(echo) as (_, channel, _):
+        assert await channel.unary_unary("/a/B")(bytes(MIB), compression=compression) == bytes(MIB)
+
+
+async def test_flood_leaves_the_loop_its_steps(monkeypatch):
+    monkeypatch.setattr(core, "STEP_TIME_MAX_S", 0)
+    run_counts = [0]
+
+    async def handler(_request, context):
+        await context.read()
+        run_counts[-1] += 1
+        return b""
+
+    async with serving(handler) as (_, channel, _):
+        calls = asyncio.gather(*(channel.unary_unary("/a/B")(b"") for _ in range(100)))
+        while not calls.done():
+            run_counts.append(0)
+            await asyncio.sleep(0)
+    assert sum(run_counts) == 100
+    assert max(run_counts) == 1
+
+
+async def test_bug_ends_only_its_call():
+    async def handler(_request, context):
+        data = await context.read()
+        if data == b"callback":
+            context.add_done_callback(lambda _: 1 / 0)
+        return data or 1 / 0
+
+    async with serving(handler) as (_, channel, bugs):
+        call = channel.unary_unary("/a/B")
+        assert (await refusal(call(b""))).error.incident_id == "1"
+        assert await call(b"callback") == b"callback"
+        await eventually(lambda: len(bugs) == 2)
+        assert await call(b"next") == b"next"
+
+
+@pytest.mark.parametrize("size", [10, 5000, MIB])
+async def test_write_all_returns_with_nothing_unsent(size):
+    messages = [number.to_bytes(size) for number in range(min(3000, 8 * MIB // size))]
+    unsent_counts = []
+
+    async def handler(_request, context):
+        await context.write_all(iter(messages))
+        unsent_counts.append(len(context._unsent))
+        await asyncio.Future()
+
+    async with serving(handler) as (_, channel, _):
+        call = channel.unary_stream("/a/B")(b"")
+        assert [await call.read() for _ in messages] == messages
+        await eventually(lambda: unsent_counts)
+    assert unsent_counts == [0]
+
+
+async def test_status_follows_the_messages_before_it():
+    def messages():
+        yield from (b"one", b"two")
+        raise ValueError
+
+    async def handler(_request, context):
+        await context.write_all(messages())
+
+    async with serving(handler) as (_, channel, _):
+        call = channel.unary_stream("/a/B")(b"")
+        assert [await call.read(), await call.read()] == [b"one", b"two"]
+        assert (await refusal(call.read())).code is grpc.StatusCode.INTERNAL
+
+
+@pytest.mark.parametrize("end", ["cancel", "deadline", "stop"])
+async def test_end_of_call_cancels_its_handler(end):
+    events = []
+
+    async def handler(_request, context):
+        context.add_done_callback(lambda _: events.append("done"))
+        await context.send_initial_metadata(())
+        try:
+            await asyncio.Future()
+        finally:
+            events.append("cancelled")
+
+    async with serving(handler) as (server, channel, _):
+        await channel.channel_ready()
+        call = channel.unary_stream("/a/B")(b"", timeout=1 if end == "deadline" else None)
+        await call.initial_metadata()
+        if end == "cancel":
+            call.cancel()
+        elif end == "stop":
+            await server.stop(0)
+        await eventually(lambda: not server.calls)
+    assert events == ["done", "cancelled"]
+
+
+async def test_call_beyond_the_limit_is_refused():
+    async with serving(echo, call_count_max=1) as (server, channel, _):
+        first = channel.stream_stream("/a/B")()
+        await eventually(lambda: server.calls)
+        refused = await refusal(channel.unary_unary("/a/B")(b""))
+        assert refused.code is grpc.StatusCode.RESOURCE_EXHAUSTED
+        await first.write(b"late")
+        assert await first.read() == b"late"
+
+
+async def test_stop_ends_the_thread():
+    before = set(threading.enumerate())
+    async with serving(echo):
+        (thread,) = (each for each in set(threading.enumerate()) - before if "distlog" in each.name)
+    thread.join(10)
+    assert not thread.is_alive()
