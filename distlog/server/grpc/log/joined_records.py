@@ -74,7 +74,7 @@ class JoinedRecords:
         if not blocks or self._result.done():
             return
         try:
-            block = Block.joined(blocks)
+            block = Block.join(blocks)
             self._writes.propose_append_for(self._result, self._partition, block, is_kafka=False)
         except Exception as error:
             self.refusal = error.with_traceback(None)
