@@ -32,7 +32,7 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.handling.calls import Calls, OpenStreams
-from distlog.server.grpc.handling.context import Origin, StandIn, StreamContext, encoded
+from distlog.server.grpc.handling.context import Origin, StreamContext, encoded
 from distlog.server.grpc.handling.intake import Intake
 from distlog.server.grpc.log.log_service import LogService
 from tests.support.simulated_network import Address, SimulatedHost, SimulatedNetwork
@@ -85,7 +85,7 @@ def lost(code: grpc.StatusCode, text: str) -> grpc.aio.AioRpcError:
 # --- The server ----------------------------------------------------------------------------------
 
 
-class _Context(StandIn, StreamContext):
+class _Context(StreamContext):
     """The call context that the product's handlers see."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

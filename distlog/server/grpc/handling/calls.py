@@ -43,7 +43,7 @@ from distlog.server.common.gate import CANCELLED, DONE, Gate
 from distlog.server.common.quotas import Meters
 from distlog.server.grpc.handling import throttling
 from distlog.server.grpc.handling.admission import READS, Admission, AdmittingNode
-from distlog.server.grpc.handling.context import CallIn, Context, Handler, origin_of
+from distlog.server.grpc.handling.context import CallIn, Context, Handler
 from distlog.server.grpc.handling.intake import Intake
 from distlog.server.grpc.handling.requests import parse
 from distlog.server.grpc.handling.rpcs import RPCS
@@ -180,7 +180,7 @@ class Calls:
             access = None
             meter = None
             room = None
-            origin = origin_of(context)
+            origin = context.origin()
             # A stream does not say how long each of its requests may wait.
             # So these requests get no time to wait, and the client repeats them.
             TIME_LEFT.set(_no_time if is_stream else origin.time_remaining)

@@ -5,13 +5,12 @@ Each of these four has its own context, and mypy checks them against the protoco
 `Origin` of a call says how they differ.
 """
 
-from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
-from typing import Any, NamedTuple, NoReturn, Protocol, cast
+from typing import Any, NoReturn, Protocol
 
 import grpc
 from google.protobuf.message import Message
+from msgspec import Struct
 
 from distlog.security.users import User
 from distlog.server.common.gate import Access, Connection
@@ -28,6 +27,9 @@ def encoded(response: Response) -> bytes:
 
 class Context(Connection, Protocol):
     """The part that every call has."""
+
+    def origin(self) -> Origin:
+        """Return how the call has reached the node."""
 
     def invocation_metadata(self) -> Metadata:
         """Return the client's headers."""
@@ -64,7 +66,7 @@ class GrpcContext(StreamContext, Protocol):
         """Call back when the response has been sent, or the call has failed."""
 
 
-class Origin(NamedTuple):
+class Origin(Struct, frozen=True):
     """How a call has reached this node."""
 
     # As in `GrpcContext`; None for a call of the HTTP API.  `distlog.open` has only the first.
@@ -80,26 +82,7 @@ class Origin(NamedTuple):
     user: User | None = None
 
 
-class StandIn(ABC):
-    """The base of every context that is not gRPC's own."""
-
-    __slots__ = ()
-
-    @abstractmethod
-    def origin(self) -> Origin:
-        """Return how the call has reached the node."""
-
-
-def origin_of(context: Context) -> Origin:
-    """Return the origin of the call with this context."""
-    if isinstance(context, StandIn):
-        return context.origin()
-    own = cast(GrpcContext, context)
-    return Origin(own.time_remaining, own.add_done_callback)
-
-
-@dataclass(frozen=True, slots=True)
-class CallIn[AnyContext: Context]:
+class CallIn[AnyContext: Context](Struct, frozen=True):
     """The second argument of every handler that has a request."""
 
     context: AnyContext

@@ -9,7 +9,7 @@ from distlog.security.operations import Operation
 from distlog.security.subject import is_encrypted
 from distlog.security.users import StoredUser, TokenUser, User
 from distlog.server.common.gate import Access, Gate, entry_field
-from distlog.server.grpc.handling.context import Context, Origin, origin_of
+from distlog.server.grpc.handling.context import Context, Origin
 
 
 async def admit(
@@ -53,7 +53,7 @@ async def user_of(gate: Gate, method: str, context: Context, origin: Origin) -> 
 async def log_in_by_token(gate: Gate, token: str, method: str, context: Context) -> TokenUser:
     """Return the holder of a token.  Raises the errors of `Gate.check_token`."""
     _check_ready(gate, context)
-    entry = entry_field(origin_of(context).entry_node)
+    entry = entry_field(context.origin().entry_node)
     return await gate.check_token(token, context.peer(), method, **entry)
 
 
@@ -77,7 +77,7 @@ async def log_in(gate: Gate, login: tuple[str, str], method: str, context: Conte
         user = await logins.check(name, password)
     except NotAuthenticated as error:
         logins.counts[REFUSED] += 1
-        entry = entry_field(origin_of(context).entry_node)
+        entry = entry_field(context.origin().entry_node)
         request_id = gate.login_refused(name, context.peer(), method, **entry)
         await asyncio.sleep(logins.refusal_delay_s)
         problem = f"{error.problem} (request {request_id} in the audit log)"

@@ -19,7 +19,7 @@ import grpc.aio
 from distlog.errors import InvalidRequest, Overloaded
 from distlog.server.common.gate import Access
 from distlog.server.common.write_budget import SMALL_SIZE_MAX
-from distlog.server.grpc.handling.context import Metadata, Origin, Response, StandIn, StreamContext
+from distlog.server.grpc.handling.context import Metadata, Origin, Response, StreamContext
 
 # The reads under way in one line.
 READ_COUNT_MAX = 1
@@ -98,7 +98,7 @@ class Turn:
             del self._lines[self._key]
 
 
-class UntrustedContext(StandIn, StreamContext):
+class UntrustedContext(StreamContext):
     """The context of a stream that reads in turns, until a new rule gives its caller a right."""
 
     def __init__(

@@ -7,7 +7,7 @@ Each record is stored in the simplest form that loses none of its parts:
     with a null, or its own time        a record of a Kafka batch           attribute bit 1
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -82,10 +82,26 @@ class BlockChecker:
         return WriteRules(self._log.clock.wall_ms(), self._log.clock.latest_ms(), limits, needs_key)
 
     def single_block(self, request: log_pb2.ProduceRequest, topic: str) -> Block:
-        """Return the checked block of one record.  Raises InvalidRequest and RecordTooLarge."""
-        needs_key = self._log.reads.settings(topic).compaction is not None
-        rules = partial(self.rules, topic)
-        return block_of(request, self.record_size_max(topic), rules, needs_key=needs_key)
+        """Return the checked block of one record.
+
+        Raises InvalidRequest, and RecordTooLarge with the size that would be stored.
+        """
+        size_max = self.record_size_max(topic)
+        key = request.key if request.HasField("key") else None
+        if key is None and self._log.reads.settings(topic).compaction is not None:
+            raise _key_missing()
+        data = request.record
+        attributes = 0
+        if key is not None or request.headers:
+            record = log_pb2.NewRecord(key=key, headers=request.headers, value=data)
+            if _needs_kafka(record):
+                return block_of_records((record,), size_max, size_max, self.rules(topic))
+            data = _stored(record)
+            attributes = ATTRIBUTE_STRUCTURED
+        if len(data) > size_max:
+            raise RecordTooLarge(size=len(data), size_max=size_max)
+        block = Block.from_records((data,), attributes)
+        return with_due_time(block) if attributes and DELAY_HEADER in data else block
 
     async def block(
         self, request: log_pb2.ProduceBatchRequest, encoded: memoryview, topic: str
@@ -126,34 +142,6 @@ def _is_quickly_checked(block: Block) -> bool:
     if block.record_count > DECODED_AT_ONCE_COUNT_MAX:
         return False
     return not (block.attributes & ATTRIBUTE_KAFKA and is_large(block.frames[PREFIX_SIZE:]))
-
-
-def block_of(
-    request: log_pb2.ProduceRequest,
-    record_size_max: int,
-    rules: Callable[[], WriteRules],
-    *,
-    needs_key: bool,
-) -> Block:
-    """Return the record of a request as a block.
-
-    Raises RecordTooLarge, with the size that would be stored.
-    """
-    data = request.record
-    attributes = 0
-    if needs_key and not request.HasField("key"):
-        raise _key_missing()
-    if request.headers or request.HasField("key"):
-        key = request.key if request.HasField("key") else None
-        record = log_pb2.NewRecord(key=key, headers=request.headers, value=data)
-        if _needs_kafka(record):
-            return block_of_records((record,), record_size_max, record_size_max, rules())
-        data = _stored(record)
-        attributes = ATTRIBUTE_STRUCTURED
-    if len(data) > record_size_max:
-        raise RecordTooLarge(size=len(data), size_max=record_size_max)
-    block = Block.from_records((data,), attributes)
-    return with_due_time(block) if attributes and DELAY_HEADER in data else block
 
 
 def block_of_records(

@@ -7,7 +7,9 @@ The streams in `produce_streams.py` take the same steps, for many requests at a 
 
 import asyncio
 from collections import deque
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
@@ -32,7 +34,7 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.results import AppendResult
 
 
-class ProposedWrite(NamedTuple):
+class ProposedWrite(Struct, frozen=True):
     """A write on its way to a majority."""
 
     result: asyncio.Future[AppendResult]
@@ -68,8 +70,7 @@ class ProduceCalls:
         partition = partition_of(request)
         block = self.checker.single_block(request, partition.topic)
         stamp = stamp_of(request)
-        if not request.HasField("partition"):
-            check_default_partition(self.log, request)
+        check_default_partition(self.log, request)
         if self.tracer.is_on:
             note_topic(request.topic, 1)
         write = await self.propose(partition, request, block, stamp)
@@ -100,15 +101,15 @@ class ProduceCalls:
             raise await confirmed_refusal(self.log, error, self.limits.read_timeout_s) from None
         return ProposedWrite(result, request.topic, partition.partition)
 
-    async def acknowledged(self, future: asyncio.Future[AppendResult]) -> AppendResult:
-        """Wait for one append.
+    def acknowledged(self, future: asyncio.Future[AppendResult]) -> asyncio.Future[AppendResult]:
+        """Return the future of an append, which now fails with OutcomeUnknown if it takes too long.
 
-        Raises OutcomeUnknown, and the error of the future.  If the caller gives up, the future is
-        cancelled, which is safe because no other call waits for it.
+        If the caller gives up, the future is cancelled, which is safe because no other call waits
+        for it.
         """
         if not future.done():
             self._timeouts.watch(future)
-        return await future
+        return future
 
 
 class WriteTimeouts:

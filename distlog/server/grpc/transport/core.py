@@ -28,7 +28,14 @@ import grpc.aio
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
 from distlog.api.status import ErrorStatus
-from distlog.server.grpc.handling.context import GrpcContext, Handler, Metadata, Response, encoded
+from distlog.server.grpc.handling.context import (
+    GrpcContext,
+    Handler,
+    Metadata,
+    Origin,
+    Response,
+    encoded,
+)
 
 # The calls that the core may hand over before the loop has seen one of them.
 ACCEPT_COUNT = 64
@@ -79,8 +86,8 @@ class Server:
         self._newer: set[Call] = set()
         self._older: set[Call] = set()
         self._watch_timer: asyncio.TimerHandle | None = None
-        # What waits for the end of the current step; None between the steps.
-        self._deferred: list[Callable[[], None]] | None = None
+        # The calls that have ended in this step of the loop, and have yet to send their status.
+        self._ending: list[Call] = []
         self._events = cygrpc.CompletionQueue()
         # The core numbers servers at their first listing, in a random order.
         foreign_ids = _server_ids()
@@ -148,12 +155,7 @@ class Server:
         if event.completion_type == NO_EVENT:
             self._orders.put(True)
             return
-        deferred: list[Callable[[], None]] = []
-        self._deferred = deferred
         self._handle_from(event)
-        self._deferred = None
-        for action in deferred:
-            self._contained(action)
         if not self._has_ended.is_set():
             self.loop.call_soon(self._step)
 
@@ -174,15 +176,20 @@ class Server:
         except Exception:
             self.report_bug("an event of gRPC")
 
-    def after_events(self, action: Callable[[], None]) -> None:
-        """Run an action after the events of this step, or at once between the steps.
+    def end_soon(self, call: Call) -> None:
+        """End a call in the next step of the loop, together with the others that end now.
 
         Responses that leave one right after the other share their writes to the socket.
         """
-        if self._deferred is None:
-            action()
-        else:
-            self._deferred.append(action)
+        if not self._ending:
+            self.loop.call_soon(self._end_calls)
+        self._ending.append(call)
+
+    def _end_calls(self) -> None:
+        calls = self._ending
+        self._ending = []
+        for call in calls:
+            self._contained(call.send_end)
 
     def _accept(self, event: Any) -> None:
         if self._is_serving:
@@ -304,6 +311,9 @@ class Call(GrpcContext):
 
     # --- The context ------------------------------------------------------------------------------
 
+    def origin(self) -> Origin:
+        return Origin(self.time_remaining, self.add_done_callback)
+
     def peer(self) -> str:
         address: bytes = self._call.peer()
         return address.decode()
@@ -391,12 +401,13 @@ class Call(GrpcContext):
 
     def _end(self, code: grpc.StatusCode, text: str = "", trailers: Metadata = ()) -> None:
         if self._status is None and not self._is_closed:
-            self._status = cygrpc.SendStatusFromServerOperation(trailers, code.value[0], text, 0)
+            self._status = cygrpc.SendStatusFromServerOperation(trailers, code._value_[0], text, 0)
             if not self._is_sending:
                 self._is_sending = True
-                self._server.after_events(self._send_unless_closed)
+                self._server.end_soon(self)
 
-    def _send_unless_closed(self) -> None:
+    def send_end(self) -> None:
+        """Send the last messages and the status, unless the client has left meanwhile."""
         if not self._is_closed:
             self._send()
 
