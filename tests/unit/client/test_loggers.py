@@ -10,7 +10,15 @@ LOGGERS = {
     "": ["queue_admin"],
     "callbacks": ["process.callback_thread"],
     "group_member": ["groups.member"],
-    "group_session": ["groups.commits", "groups.fetcher", "groups.results", "groups.session"],
+    "group_session": [
+        "groups.commits",
+        "groups.fetcher",
+        "groups.program",
+        "groups.rebalancer",
+        "groups.results",
+        "groups.session",
+        "groups.transactions",
+    ],
     "partition_reader": ["consuming.partition_reader"],
     "producer": [
         "process.closer",
