@@ -1,15 +1,20 @@
 """NumPy, imported at its first use, for the modules that clients share with nodes.
 
 The import would take a quarter of a short command's time, and a client needs NumPy only for large
-Kafka batches.  A node does not wait for it later, because its storage imports NumPy directly.
+Kafka batches and long reads.  A node does not wait for it later, because its storage imports NumPy
+directly.
 """
 
 import os
 import sys
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-__all__ = ["is_numpy_loaded", "np"]
+__all__ = ["is_numpy_loaded", "is_numpy_ready", "np"]
+
+# The import takes about this long.
+IMPORT_S = 0.1
 
 # A fork waits while the client's thread imports NumPy.  Otherwise the child would inherit half a
 # module, and wait forever for the rest.
@@ -17,6 +22,9 @@ _importing = threading.RLock()
 os.register_at_fork(
     before=_importing.acquire, after_in_parent=_importing.release, after_in_child=_importing.release
 )
+# The time that NumPy would have saved so far, and the thread that then imports it.
+_missed_s = 0.0
+_thread: threading.Thread | None = None
 
 
 class _LazyNumpy:
@@ -41,4 +49,27 @@ else:
 
 def is_numpy_loaded() -> bool:
     """Tell whether the process has imported NumPy."""
-    return "numpy" in sys.modules
+    return "numpy" in sys.modules and not _is_importing()
+
+
+def is_numpy_ready(saving_s: float) -> bool:
+    """Tell whether to use NumPy for work that it would shorten by `saving_s`.
+
+    Once the missed savings equal the cost of the import, a thread imports NumPy.  In the caller's
+    thread the import would block an event loop, and after Ctrl-C it could not be repeated.
+    """
+    global _missed_s, _thread
+    if is_numpy_loaded():
+        return True
+    _missed_s += saving_s
+    if _missed_s >= IMPORT_S and not _is_importing():
+        _missed_s = 0.0
+        _thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)
+        # An exiting interpreter starts no thread.
+        with suppress(RuntimeError):
+            _thread.start()
+    return False
+
+
+def _is_importing() -> bool:
+    return _thread is not None and _thread.is_alive()

@@ -19,8 +19,8 @@ from distlog.client.transport.placement import describe_shard_part
 from distlog.client.transport.read_ahead import Share
 from distlog.client.transport.routing import Routing
 from distlog.errors import InvalidRequest
-from distlog.records.kafka.columns import Numbers
 from distlog.records.kafka.reading import is_compacted
+from distlog.records.pieces import Numbers
 
 Tables = AsyncGenerator[pa.Table]
 # A large topic is sampled at both ends of this many partitions.

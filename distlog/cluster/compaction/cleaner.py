@@ -23,11 +23,11 @@ import numpy as np
 from distlog.base.disk import Disk
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
 from distlog.records.kafka.append_time import append_time_of
-from distlog.records.kafka.columns import Numbers
 from distlog.records.kafka.fetching import native_keyed_records
 from distlog.records.kafka.header import CODEC_MASK, HEADER
 from distlog.records.kafka.reading import KeyedRecords, keyed_records
 from distlog.records.kafka.sparse import LARGE_SIZE, SparseBatches
+from distlog.records.pieces import Numbers
 from distlog.state.transactions.aborted import Aborted, AbortedRanges, split_rows
 from distlog.storage.segment import Segment, SegmentCache
 from distlog.storage.segment_files import Extent

@@ -11,12 +11,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from distlog.records.block import crc32c
-from distlog.records.kafka.columns import (
-    COLUMNS_COUNT_MAX,
-    COLUMNS_COUNT_MIN,
-    ColumnReader,
-    Malformed,
-)
+from distlog.records.kafka.columns import COLUMNS_COUNT_MAX, COLUMNS_COUNT_MIN, ColumnReader
 from distlog.records.kafka.header import (
     ATTRIBUTES_POSITION,
     CODEC_MASK,
@@ -48,6 +43,7 @@ from distlog.records.kafka.refusals import (
 )
 from distlog.records.kafka.rules import NO_RULES, RecordRules, refusal_of_batch
 from distlog.records.kafka.unpacking import CODEC_NAMES, UNPACKED_SIZE, UNPACKED_SIZE_MAX, unpack
+from distlog.records.pieces import Malformed
 
 # Checking a batch up to this size takes 0.5 to 1.4 ms, so a thread would cost more than it saves.
 # Larger batches and compressed batches take longer than an event loop should wait.

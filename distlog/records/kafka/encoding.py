@@ -9,8 +9,8 @@ from itertools import pairwise
 import google_crc32c
 
 from distlog.base.lazy_numpy import np
-from distlog.records.kafka.columns import Numbers
 from distlog.records.kafka.header import ATTRIBUTES_POSITION, HEADER, HEADER_SIZE, MAGIC, SIZE_START
+from distlog.records.pieces import Numbers
 
 NULL = b"\1"
 

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from distlog.api.log.v1 import log_pb2
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block, split_exactly
-from distlog.records.kafka.converting import Irregular, convert_blocks
+from distlog.records.kafka.converting import convert_blocks
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_record
 from distlog.records.kafka.header import (
     LOG_APPEND_TIME,
@@ -23,6 +23,7 @@ from distlog.records.kafka.header import (
 )
 from distlog.records.kafka.reading import KeyedRecords, StoredRecords, kafka_batches
 from distlog.records.kafka.records import KafkaRecord
+from distlog.records.pieces import Malformed
 
 # The fewest `Record` messages, and plain values, that NumPy converts faster than a loop does.
 MESSAGES_COUNT_MIN = 128
@@ -108,7 +109,7 @@ def converted_together(groups: Groups) -> dict[int, bytes]:
     for attributes, group in groups.items():
         blocks = [batch.frames for batch in group.values()]
         counts = [batch.record_count for batch in group.values()]
-        with suppress(Irregular):
+        with suppress(Malformed):
             converted.update(zip(group, convert_blocks(blocks, counts, attributes), strict=True))
     return converted
 

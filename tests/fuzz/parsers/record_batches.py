@@ -6,11 +6,12 @@ from random import Random
 
 from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX_SIZE, Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
-from distlog.records.kafka.converting import Irregular, convert_blocks
+from distlog.records.kafka.converting import convert_blocks
 from distlog.records.kafka.fetching import converted_singly
 from distlog.records.kafka.header import HEADER_SIZE
 from distlog.records.kafka.mirrored import mirrored_block
 from distlog.records.kafka.reading import LazyBatch, has_gaps, is_gap
+from distlog.records.pieces import Malformed
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.batch_readers import READERS, seen, stored
 from tests.support.gaps import control_batch, sparse_batch
@@ -46,7 +47,7 @@ def record_batch_parsers() -> list[Parser[bytes]]:
     ]
     messages = [message_of(record) for record in (*FEW, InputRecord(0, b"k", b"v" * 130))]
     return [
-        Parser("Record for Kafka", messages, convert_message, (Irregular,), changed_bytes, 3),
+        Parser("Record for Kafka", messages, convert_message, (Malformed,), changed_bytes, 3),
         Parser("mirrored Kafka batch", mirrored, read_mirrored, (BatchRefused,), batch_field, 3),
         Parser("Kafka record batch", batches, read_batch, (BatchRefused,), batch_field, 3),
         Parser(

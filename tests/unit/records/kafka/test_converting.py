@@ -33,7 +33,8 @@ IRREGULAR = {
     "name is no text": b"\x12\x03\x0a\x01\xff",
     "surrogate in a name": b"\x12\x05\x0a\x03\xed\xa0\x80",
     "character in two names": b"\x12\x03\x0a\x01\xc3\x12\x03\x0a\x01\xa9",
-    "very many headers": b"\x12\x00" * 5000,
+    "header beyond the block": b"\x12\xff\xff\xff\x7f",
+    "long size of a header": b"\x12\x80\x80\x80\x80\x80\x00",
 }
 
 
@@ -70,7 +71,7 @@ def test_large_fields_and_counts(is_plain: bool) -> None:
     data = Random(1).randbytes(1 << 21)
     records = [InputRecord(-1, None, b"")] * 8200
     records += [InputRecord(-1, data[:size], data[-size:]) for size in (1 << 20, 1 << 21)]
-    records += [InputRecord(-1, None, b"", [("n", b"%d" % at) for at in range(64)])]
+    records += [InputRecord(-1, None, b"", [("n", b"%d" % at) for at in range(5000)])]
     batch = stored(block_of(records, is_plain=is_plain))
     assert together([batch]) == {0: singly(batch)}
 
