@@ -61,9 +61,9 @@ GROUPED_COUNT_MAX = 500
 GROUPED_SIZE_MAX = 1 << 20
 # The tag and the length before a record in such a response take at most this.
 ELEMENT_PREFIX_SIZE = 4
-# The frames of a run.  Every client reads at least this much ahead in each partition.
+# The frames of a run, unless the client names a size.  Every client reads at least this much ahead.
 RUN_SIZE_MAX = 64 << 10
-# The offsets of a run.  A consumer finishes a run before it turns to another partition.
+# The offsets of such a run.  For a client that names a size, this limits the batches instead.
 RUN_COUNT_MAX = 500
 # Unpacked Kafka batches that are kept for clients that read record by record.
 KEPT_COUNT_MAX = 8
@@ -175,7 +175,8 @@ class Renderer:
             batches = before_kafka(batches)
         batches = [without_earlier_frames(first, offset), *batches[1:]]
         if request.wants_runs and len(batches) > 1:
-            messages = (serialized_run(run, partition) for run in runs_of(batches))
+            runs = runs_of(batches, request.run_size_max)
+            messages = (serialized_run(run, partition) for run in runs)
         else:
             messages = (serialized(batch, partition) for batch in batches)
         return Rendered(messages, frames_size(batches), end_of(batches))
@@ -265,15 +266,20 @@ def serialized(batch: StoredBatch, partition: int = 0) -> bytes:
     return large_field.join(response.SerializeToString(), FRAMES_FIELD, batch.frames)
 
 
-def runs_of(batches: Sequence[StoredBatch]) -> Iterator[Sequence[StoredBatch]]:
-    """Yield the batches of each response.  A batch beyond the limits of a run is alone."""
+def runs_of(batches: Sequence[StoredBatch], size_max: int = 0) -> Iterator[Sequence[StoredBatch]]:
+    """Yield the batches of each response.  A batch beyond the limits of a run is alone.
+
+    Args:
+        size_max: The client's `run_size_max`.
+    """
     run: list[StoredBatch] = []
     size = 0
     count = 0
     for batch in batches:
         size += len(batch.frames)
         count += batch.record_count
-        if run and (size > RUN_SIZE_MAX or count > RUN_COUNT_MAX):
+        is_full = len(run) >= RUN_COUNT_MAX if size_max else count > RUN_COUNT_MAX
+        if run and (is_full or size > (size_max or RUN_SIZE_MAX)):
             yield run
             run = []
             size = len(batch.frames)
