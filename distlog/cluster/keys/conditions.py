@@ -71,12 +71,13 @@ class KeyConditions:
         """
         self._attachment.require_leadership()
         refusal = None
+        readings: Sequence[_Reading] = ()
         try:
             _check_conditions(conditions)
             if not self._writes.repeats(appends):
                 self._check_keys(appends, conditions)
                 limit = self._reads.limit([each.partition for each in conditions], wait_s)
-                await self._require(conditions, limit)
+                readings = await self._require(conditions, limit)
         except DistlogError as error:
             refusal = error
 
@@ -90,7 +91,23 @@ class KeyConditions:
             raise stale if isinstance(stale, DistlogError) else refusal
 
         # Nothing has yielded since `_require` last looked at the log.
-        return await self._writes.append_atomically(appends, completed)
+        result = await self._writes.append_atomically(appends, completed)
+        if not result.duplicate:
+            self._index_single_records(appends, result, readings)
+        return result
+
+    def _index_single_records(
+        self, appends: Sequence[NewAppend], result: AtomicResult, readings: Sequence[_Reading]
+    ) -> None:
+        """Index each record that was alone in its append, and so has the key of its condition."""
+        offsets = {
+            each.partition: offset
+            for each, offset in zip(appends, result.base_offsets, strict=True)
+            if each.block.record_count == 1
+        }
+        for condition, indexed, _, _ in readings:
+            if (offset := offsets.get(condition.partition)) is not None:
+                self._indexes.note_record(indexed, condition.key, offset)
 
     def _check_keys(self, appends: Sequence[NewAppend], conditions: Sequence[KeyCondition]) -> None:
         """Require that the write changes the key of each condition.
@@ -103,7 +120,9 @@ class KeyConditions:
             if hashes.difference(keys_of_block(blocks[name], partition_count).hashes):
                 raise InvalidRequest("conditions", "each must name an append that has its key")
 
-    async def _require(self, conditions: Sequence[KeyCondition], limit: WaitLimit) -> None:
+    async def _require(
+        self, conditions: Sequence[KeyCondition], limit: WaitLimit
+    ) -> list[_Reading]:
         """Raise KeyChanged, or return at a moment at which a proposal meets the conditions."""
         readings = [await self._read(each, limit) for each in conditions]
         while True:
@@ -126,6 +145,7 @@ class KeyConditions:
         for condition, _, _, actual in readings:
             if actual != condition.offset:
                 raise condition.refusal(actual)
+        return readings
 
     async def _read(self, condition: KeyCondition, limit: WaitLimit) -> _Reading:
         name, key, expected = condition

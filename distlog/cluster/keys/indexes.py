@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from distlog.base.runtime import Worker
 from distlog.base.tasks import Tasks
-from distlog.cluster.keys.runs import KeyIndex, runs_of
+from distlog.cluster.keys.runs import KeyIndex, run_of_one, runs_of
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.replica import Replica
@@ -23,6 +23,8 @@ from distlog.state.topics import Partition
 STEP_SIZE = 64 << 10
 # The worker decodes a step with more offsets: a single batch can have any size.
 AT_ONCE_COUNT_MAX = 10_000
+# Indexing this many offsets takes a few reads at most.  More are a backlog.
+SHORT_LAG_MAX = 100
 
 
 class IndexedPartition:
@@ -55,6 +57,8 @@ class KeyIndexes:
         reads.changed.append(self._changed_ids.update)
         # Whether a round has indexed all records that the node had when it caught up.
         self.is_built = False
+        # Held during one step in a backlog, and until the event loop has run its other work.
+        self._backlog_turn = asyncio.Lock()
         self._tasks = Tasks()
 
     def attach(self, replica: Replica) -> None:
@@ -169,12 +173,33 @@ class KeyIndexes:
                 return
             if self.size >= self._size_max:
                 raise KeyIndexFull(self._attachment.node_id, self._size_max)
-            async with indexed.turn:
-                added_size = await self._step(partition, indexed.index)
-                if self._indexed.get(partition.partition_id) is indexed:
-                    self.size += added_size
-            if indexed.index.end < end:
-                await asyncio.sleep(0)
+            if end - indexed.index.end <= SHORT_LAG_MAX:
+                await self._extend(indexed)
+                if indexed.index.end < end:
+                    await asyncio.sleep(0)
+            else:
+                # After a start, calls may wait for hundreds of partitions.  A step for each of them
+                # in one turn of the event loop would delay heartbeats and all other calls.
+                async with self._backlog_turn:
+                    await self._extend(indexed)
+                    await asyncio.sleep(0)
+
+    async def _extend(self, indexed: IndexedPartition) -> None:
+        async with indexed.turn:
+            if not self.is_current(indexed):
+                return
+            added_size = await self._step(indexed.partition, indexed.index)
+            if self._indexed.get(indexed.partition.partition_id) is indexed:
+                self.size += added_size
+
+    def note_record(self, indexed: IndexedPartition, key: bytes, offset: int) -> None:
+        """Index a record that the caller has just appended, if it is next.  That saves a read."""
+        index = indexed.index
+        is_next = index.end == offset and not indexed.turn.locked()
+        if is_next and self.size < self._size_max and self.is_current(indexed):
+            run = run_of_one(key, offset)
+            index.add([run], run.end)
+            self.size += run.rows.nbytes
 
     async def _step(self, partition: Partition, index: KeyIndex) -> int:
         """Index some records, if any are missing.  Return the bytes of their rows."""

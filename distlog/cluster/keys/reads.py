@@ -10,7 +10,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from distlog.base.runtime import Worker
-from distlog.cluster.keys.indexes import IndexedPartition, KeyIndexes
+from distlog.cluster.keys.indexes import SHORT_LAG_MAX, IndexedPartition, KeyIndexes
 from distlog.cluster.keys.wait_limit import WaitLimit
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.status import Consistency
@@ -32,8 +32,6 @@ PAGE_SIZE_MAX = 1 << 20
 STEP_COUNT = 16
 # The worker decodes a batch with more offsets.
 AT_ONCE_COUNT_MAX = 2000
-# Indexing this many offsets takes a few reads at most, so it needs no timer.
-SHORT_LAG_MAX = 100
 
 
 class KeyPage(NamedTuple):
@@ -88,6 +86,7 @@ class KeyReads:
     async def catch_up(self, indexed: IndexedPartition, limit: WaitLimit) -> None:
         """Like `KeyIndexes.catch_up`, but within a limit."""
         lag = self._indexes.lag_of(indexed.partition)
+        # A short lag needs no timer.
         if lag > SHORT_LAG_MAX or (lag and indexed.turn.locked()):
             await limit.wait_for(self._indexes.catch_up(indexed))
         else:
@@ -104,6 +103,8 @@ class KeyReads:
             if name.partition != home:
                 problem = f"the key belongs to partition {home}, not to {name.partition}"
                 raise InvalidRequest("partition", problem)
+            if found.index.end >= partition.log.next_offset:
+                return found
             start_offset = partition.start_offset
             clean = partition.clean
             await self.catch_up(found, limit)

@@ -56,6 +56,11 @@ def runs_of(batches: Sequence[StoredBatch], start: int) -> list[Run]:
     return [run for run in runs if len(run.rows)]
 
 
+def run_of_one(key: bytes, offset: int) -> Run:
+    """Return the row of one record."""
+    return Run(offset, offset + 1, np.array([key_hash(key) << DISTANCE_BITS], np.uint64))
+
+
 def _sorted_run(first: int, end: int, rows: list[int]) -> Run:
     array = np.array(rows, np.uint64)
     array.sort()

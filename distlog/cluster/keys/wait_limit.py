@@ -7,16 +7,21 @@ from distlog.cluster.replica.time_left import ANSWER_TIME_S, time_left_s
 from distlog.errors import NoLeader
 
 
+def within_time_left(timeout_s: float) -> float:
+    """Shorten a limit, so that the client of the running call still learns why it has waited."""
+    if (left_s := time_left_s()) is None:
+        return timeout_s
+    return min(timeout_s, max(left_s, (left_s + ANSWER_TIME_S) / 2))
+
+
 class WaitLimit:
-    """Ends the waits and repeats of a call early enough for its client to learn their cause.
+    """Ends the waits and repeats of a call with an error that names their cause.
 
     Only a wait starts a timer.  Most calls never wait, and a timer takes a tenth of a read's time.
     """
 
     def __init__(self, timeout_s: float, cause: Callable[[], NoLeader]) -> None:
         """Begin now.  `cause` returns the error for a call whose time is up."""
-        if (left_s := time_left_s()) is not None:
-            timeout_s = min(timeout_s, max(left_s, (left_s + ANSWER_TIME_S) / 2))
         self._loop = asyncio.get_running_loop()
         self._ends_at_s = self._loop.time() + timeout_s
         self._cause = cause

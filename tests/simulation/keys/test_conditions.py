@@ -6,6 +6,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.keys.conditions import KeyCondition
+from distlog.cluster.keys.indexes import KeyIndexes
 from distlog.cluster.writes import NewAppend
 from distlog.errors import (
     InvalidRequest,
@@ -143,6 +144,25 @@ async def test_proposal_in_flight_counts_only_if_it_succeeds(cluster):
         expected = kafka_write(log, [b"k"])
         assert (await append_if(log, 52)).base_offsets == (53,)
         assert expected.done()
+
+
+@run_by(simulated, names=ONE)
+async def test_conditional_write_indexes_only_its_own_record(cluster, *, monkeypatch):
+    monkeypatch.setattr(KeyIndexes, "tick", lambda _self: None)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        log = cluster.leader().log
+        await append_if(log, -1)
+        assert (log.key_indexes.lag, log.key_indexes.size) == (0, 8)
+        ahead = kafka_write(log, [b"other"])
+        assert (await append_if(log, 0)).base_offsets == (2,)
+        assert (await client.last_record("t", b"other")).offset == (await ahead).base_offset
+        async with client.transaction() as writes:
+            writes.produce("t", b"v", key=b"first")
+            writes.produce("t", b"v", key=b"k", if_offset=2)
+        assert await values(client, b"first") == [b"v"]
+        assert [each.offset for each in await client.history("t", b"k")] == [0, 2, 4]
+        assert log.key_indexes.size == 5 * 8
 
 
 @run_by(simulated)

@@ -2,6 +2,8 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
+from itertools import pairwise
 
 import pytest
 
@@ -20,7 +22,14 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.configs import KEY_INDEX
-from tests.simulation.keys.keyed import EAGER, INDEXED, kafka_write, open_transaction, values
+from tests.simulation.keys.keyed import (
+    EAGER,
+    INDEXED,
+    kafka_write,
+    key_in,
+    open_transaction,
+    values,
+)
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import cut_off, followers, simulated, wait_for_leader
@@ -268,6 +277,36 @@ async def test_damage_stops_the_index(cluster, *, monkeypatch):
                 with pytest.raises(CorruptBatch):
                     await call
         assert await values(client, b"k") == [b"v"]
+
+
+@run_by(simulated, names=ONE)
+async def test_backlogs_take_one_step_in_a_turn_of_the_loop(cluster, *, monkeypatch):
+    events = []
+
+    def counted(*arguments):
+        events.append("step")
+        return runs.runs_of(*arguments)
+
+    monkeypatch.setattr(indexes, "runs_of", counted)
+    monkeypatch.setattr(indexes, "STEP_SIZE", 0)
+    monkeypatch.setattr(indexes.KeyIndexes, "tick", lambda _self: None)
+    names = [TopicPartition("t", number) for number in range(8)]
+    keys = [key_in(name.partition, len(names)) for name in names]
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=len(names), configs=INDEXED)
+        for key in keys * 2:
+            async with client.transaction() as writes:
+                for _ in range(indexes.SHORT_LAG_MAX + 1):
+                    writes.produce("t", b"v", key=key)
+    found = cluster.leader().log.key_reads
+    limit = found.limit(names, 5)
+    lasts = asyncio.gather(*map(partial(found.last_record, limit=limit), names, keys, strict=True))
+    while not lasts.done():
+        events.append("turn")
+        await asyncio.sleep(0)
+    assert [record.key for record in await lasts] == keys
+    assert events.count("step") == 2 * len(names)
+    assert ("step", "step") not in pairwise(events)
 
 
 @run_by(simulated)

@@ -7,6 +7,7 @@ from functools import partial
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.keys.conditions import KeyCondition
 from distlog.cluster.keys.reads import KeyPage, home_of
+from distlog.cluster.keys.wait_limit import within_time_left
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest, NoLeader
@@ -44,7 +45,7 @@ class KeyCalls:
             for each in request.conditions
         ]
         complete = partial(self._transact.completed, request=request)
-        wait_s = self._limits.read_timeout_s
+        wait_s = within_time_left(self._limits.read_timeout_s)
         with shown_to(call.access):
             async with write_deadline(wait_s + self._limits.write_timeout_s):
                 result = await self._log.key_conditions.append(
@@ -77,7 +78,7 @@ class KeyCalls:
         if not request.HasField("partition"):
             name = TopicPartition(topic, home_of(request.key, partition_count))
         reads = self._log.key_reads
-        limit = reads.limit([name], self._limits.read_timeout_s)
+        limit = reads.limit([name], within_time_left(self._limits.read_timeout_s))
         if request.latest_only:
             last = await reads.last_record(name, request.key, limit)
             page = KeyPage([] if last is None else [last], None)
