@@ -14,6 +14,7 @@
     pages                 hold each record's outcome, for `futures` and `sync_future`
     single_records, sharded_records, repeats   `Client.produce`
     atomic_writes         transactions; like `Client.produce`, they borrow `identities`
+    conditional_records   `Client.produce` with `if_offset`, whose callers share transactions
     traced                the OpenTelemetry spans of all these writes
 
 A producer's record has these states:

@@ -16,6 +16,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
+from distlog.client.arguments import header_pairs
 from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.producing.traced import attempt
@@ -44,6 +45,11 @@ from distlog.records.partitions import partition_of_key
 Attempt = Callable[[log_pb2.CommitOffsetsRequest | None], Awaitable[log_pb2.TransactResponse]]
 # Calls an Attempt with a group's commit, and calls it again if the group's generation has changed.
 WithCommit = Callable[[Attempt], Awaitable[log_pb2.TransactResponse]]
+# Makes one attempt with the appends and conditions at a node, within a timeout: see `transact`.
+Send = Callable[
+    [Sequence[log_pb2.ProduceBatchRequest], Sequence[log_pb2.KeyCondition], RemoteNode, float],
+    Awaitable[log_pb2.TransactResponse],
+]
 
 
 class Write(NamedTuple):
@@ -57,6 +63,17 @@ class Write(NamedTuple):
     timestamp_ms: int
     if_offset: int | None = None
 
+    @property
+    def size(self) -> int:
+        """The bytes of the record's value, key and headers."""
+        value, key, headers = self.record
+        size = len(value or b"") + len(key or b"")
+        return size + sum(len(name) + len(content) for name, content in header_pairs(headers))
+
+
+def without_commit(attempt: Attempt) -> Awaitable[log_pb2.TransactResponse]:
+    return attempt(None)
+
 
 class AtomicWrites:
     """Sends the transactions of one event loop."""
@@ -69,13 +86,18 @@ class AtomicWrites:
         # By shard.
         self._identities: dict[int, IdentityPool] = {}
 
+    def deadline(self) -> Deadline:
+        """Return the deadline of a write that begins now."""
+        return Deadline(self._timeout_s)
+
     async def send(
         self,
         writes: Sequence[Write],
-        with_commit: WithCommit,
+        with_commit: WithCommit = without_commit,
         *,
         has_offsets: bool = False,
         span: Span | None = None,
+        deadline: Deadline | None = None,
     ) -> list[int]:
         """Write all records and the commit, or nothing; return the offsets of the records.
 
@@ -86,35 +108,46 @@ class AtomicWrites:
             has_offsets: Whether `with_commit` may add offsets, which only shard 0 stores.
             span: The parent of the attempts; None if the transaction is not traced.
         """
-        deadline = Deadline(self._timeout_s)
-        topics = list(dict.fromkeys(write.topic for write in writes))
+        deadline = deadline or self.deadline()
+        send = partial(transact, with_commit=with_commit, span=span)
         while True:
             # A retry must keep its partitions, so the first attempt needs the right placement.
-            shard = await self._find_shard(writes, has_offsets, deadline)
-            if shard not in self._identities:
-                self._identities[shard] = IdentityPool(self._routing.of_shard(shard))
-            identities = self._identities[shard]
-            indexes = self._indexes_by_partition(writes, identities.first_producer_id)
-            appends = [
-                self._append(*partition, [writes[index] for index in each])
-                for partition, each in indexes.items()
-            ]
-            conditions = [
-                log_pb2.KeyCondition(append=number, key=write.record.key, if_offset=write.if_offset)
-                for number, each in enumerate(indexes.values())
-                for write in map(writes.__getitem__, each)
-                if write.if_offset is not None
-            ]
-            send = partial(_send, appends, conditions, with_commit, span)
+            shard = await self.find_shard(writes, has_offsets, deadline)
             try:
-                with naming_transactions(self._routing.names_text):
-                    response = await identities.deliver(Delivery(appends, send, deadline))
-                break
+                return await self.send_to(shard, writes, send, deadline)
             except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
-                for topic in topics:
-                    forget_placement(self._routing, topic, error)
                 if isinstance(error, ShardUnavailable) or not deadline.allows():
                     raise
+
+    async def send_to(
+        self, shard: int, writes: Sequence[Write], send: Send, deadline: Deadline
+    ) -> list[int]:
+        """Like `send`, for a shard that `find_shard` has returned.
+
+        Also raises PartitionCountChanged and WrongShard, after which `find_shard` asks again.
+        """
+        if shard not in self._identities:
+            self._identities[shard] = IdentityPool(self._routing.of_shard(shard))
+        identities = self._identities[shard]
+        indexes = self._indexes_by_partition(writes, identities.first_producer_id)
+        appends = [
+            self._append(*partition, [writes[index] for index in each])
+            for partition, each in indexes.items()
+        ]
+        conditions = [
+            log_pb2.KeyCondition(append=number, key=write.record.key, if_offset=write.if_offset)
+            for number, each in enumerate(indexes.values())
+            for write in map(writes.__getitem__, each)
+            if write.if_offset is not None
+        ]
+        delivery = Delivery(appends, partial(send, appends, conditions), deadline)
+        try:
+            with naming_transactions(self._routing.names_text):
+                response = await identities.deliver(delivery)
+        except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
+            for topic in dict.fromkeys(write.topic for write in writes):
+                forget_placement(self._routing, topic, error)
+            raise
         offsets = [0] * len(writes)
         for (topic, partition), base in zip(indexes, response.base_offsets, strict=True):
             offset_type = offset_in(partition, of_several=self._partitions.count(topic) > 1)
@@ -122,7 +155,7 @@ class AtomicWrites:
                 offsets[index] = offset_type(offset)
         return offsets
 
-    async def _find_shard(
+    async def find_shard(
         self, writes: Sequence[Write], has_offsets: bool, deadline: Deadline
     ) -> int:
         """Return the result of `_shard_of`, but believe only its third refusal."""
@@ -241,20 +274,24 @@ def _expected_end(writes: Sequence[Write], location: str) -> int | None:
     return min(ends, default=None)
 
 
-async def _send(
+async def transact(
     appends: Sequence[log_pb2.ProduceBatchRequest],
     conditions: Sequence[log_pb2.KeyCondition],
-    with_commit: WithCommit,
-    span: Span | None,
     node: RemoteNode,
     timeout_s: float,
+    *,
+    with_commit: WithCommit = without_commit,
+    span: Span | None = None,
+    wait_max_ms: int = 0,
 ) -> log_pb2.TransactResponse:
-    async def transact(commit: log_pb2.CommitOffsetsRequest | None) -> log_pb2.TransactResponse:
+    """Make one attempt at a node.  `wait_max_ms` is the field of TransactIf."""
+
+    async def call(commit: log_pb2.CommitOffsetsRequest | None) -> log_pb2.TransactResponse:
         request: log_pb2.TransactRequest | log_pb2.TransactIfRequest
         if conditions:
             method = "TransactIf"
             request = log_pb2.TransactIfRequest(
-                appends=appends, commit=commit, conditions=conditions
+                appends=appends, commit=commit, conditions=conditions, wait_max_ms=wait_max_ms
             )
         else:
             method = "Transact"
@@ -272,4 +309,4 @@ async def _send(
             raise write_error(error, node.title) from None
         return response
 
-    return await with_commit(transact)
+    return await with_commit(call)

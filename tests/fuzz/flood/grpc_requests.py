@@ -272,7 +272,10 @@ def transact_if(draw: Draw) -> Fields:
 
     key = draw.data(b"key", 100_000)
     own = {"appends": [{"topic": INDEXED_TOPIC, "records": [{"key": key}]}]}
-    return draw.choice(own, transact(draw)) | {"conditions": draw.each(condition, 2000)}
+    return draw.choice(own, transact(draw)) | {
+        "conditions": draw.each(condition, 2000),
+        "wait_max_ms": draw.unsigned(0),
+    }
 
 
 def consume_key(draw: Draw) -> Fields:

@@ -6,11 +6,12 @@ the log shows whether that was its key's last record.
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import count
 
 import pytest
 
+from distlog.client.producing import conditional_records
 from distlog.cluster.keys import conditions
 from distlog.errors import DistlogError, KeyChanged, OutcomeUnknown
 from tests.simulation.faults import Faults
@@ -21,8 +22,15 @@ from tests.support.simulated_shards import sharded
 from tests.support.stories import simulated
 
 CONTESTED = (b"a", b"b", b"c")
+# Each of these keys has one writer.
+OWN = (b"own", b"shares-1", b"shares-2")
 WRITER_COUNT = 4
 FAULTS_S = 8
+
+
+@pytest.fixture(autouse=True)
+def share_despite_conflicts(monkeypatch):
+    monkeypatch.setattr(conditional_records, "ALONE_COUNT", 0)
 
 
 class Competition:
@@ -41,6 +49,7 @@ class Competition:
             async with asyncio.TaskGroup() as tasks:
                 for number in range(WRITER_COUNT):
                     tasks.create_task(self._write(number, services))
+                tasks.create_task(self._write_together(services))
                 tasks.create_task(self._write_batches())
                 await disturb()
                 await asyncio.sleep(1)
@@ -49,31 +58,57 @@ class Competition:
 
     async def _write(self, number, services):
         # Writer 0 has a key of its own.
-        choices = CONTESTED if number else (b"own",)
+        choices = CONTESTED if number else OWN[:1]
         async with client_of(self.groups[0], services=services, timeout_s=20) as client:
             for turn in count():
                 if self.is_over:
                     return
                 await asyncio.sleep(self.random.uniform(0, 0.2))
                 keys = set(self.random.choices(choices, k=self.random.choice((1, 1, 2))))
+                name = b"%d.%d" % (number, turn)
                 with suppress(DistlogError):
-                    await self._write_once(client, sorted(keys), b"%d.%d" % (number, turn))
+                    lasts = await self._last_offsets(client, sorted(keys))
+                    with self._noting_outcome(keys, name):
+                        async with client.transaction() as writes:
+                            for key, seen in lasts.items():
+                                writes.produce(
+                                    "t", b"%d %s" % (seen, name), key=key, if_offset=seen
+                                )
 
-    async def _write_once(self, client, keys, name):
+    async def _write_together(self, services):
+        """Let concurrent calls of one client share transactions, sometimes with a contested key."""
+
+        async def produce(key, seen, name):
+            with suppress(DistlogError), self._noting_outcome([key], name):
+                await client.produce("t", b"%d %s" % (seen, name), key=key, if_offset=seen)
+
+        async with client_of(self.groups[0], services=services, timeout_s=20) as client:
+            for turn in count():
+                if self.is_over:
+                    return
+                await asyncio.sleep(self.random.uniform(0, 0.4))
+                keys = [*OWN[1:], *self.random.sample(CONTESTED, self.random.randrange(2))]
+                with suppress(DistlogError):
+                    lasts = await self._last_offsets(client, keys)
+                    await asyncio.gather(*(produce(*each, b"%d" % turn) for each in lasts.items()))
+
+    async def _last_offsets(self, client, keys):
         address = self.random.choice(list(self.groups[0].machines.values())).address
-        lasts = [await client.last_record("t", key, prefer=address) for key in keys]
+        lasts = {key: await client.last_record("t", key, prefer=address) for key in keys}
+        return {key: -1 if last is None else last.offset for key, last in lasts.items()}
+
+    @contextmanager
+    def _noting_outcome(self, keys, name):
         outcome = "refused"
         try:
-            async with client.transaction() as writes:
-                for key, last in zip(keys, lasts, strict=True):
-                    seen = -1 if last is None else last.offset
-                    writes.produce("t", b"%d %s" % (seen, name), key=key, if_offset=seen)
+            yield
             outcome = "written"
         except OutcomeUnknown:
             outcome = "unknown"
         except KeyChanged:
             self.conflict_count += 1
-            assert keys != [b"own"] or "unknown" in self.outcomes.values(), "a false conflict"
+            is_contested = set(keys).isdisjoint(OWN)
+            assert is_contested or "unknown" in self.outcomes.values(), "a false conflict"
         finally:
             self.outcomes |= {(key, name): outcome for key in keys}
 
@@ -87,7 +122,7 @@ class Competition:
                         await leader.ask(lambda log, keys=keys: kafka_write(log, keys))
 
     async def _check(self, client):
-        histories = {key: [] for key in (*CONTESTED, b"own")}
+        histories = {key: [] for key in (*CONTESTED, *OWN)}
         copies = Counter()
         async for record in client.consume("t", end="latest"):
             history = histories.get(record.key, [])

@@ -46,6 +46,8 @@ class KeyCalls:
         ]
         complete = partial(self._transact.completed, request=request)
         wait_s = within_time_left(self._limits.read_timeout_s)
+        if request.wait_max_ms:
+            wait_s = min(wait_s, request.wait_max_ms / 1000)
         with shown_to(call.access):
             async with write_deadline(wait_s + self._limits.write_timeout_s):
                 result = await self._log.key_conditions.append(
