@@ -22,7 +22,7 @@ from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import Block
 from distlog.records.kafka.refusals import KeyMisplaced
 from distlog.records.keys import keys_of_block
-from distlog.state.commands import Command, SetTopicSettings
+from distlog.state.commands import Append, Command, SetTopicSettings
 from distlog.state.configs import ANY_PARTITIONER, KEY_PARTITIONER, MURMUR2, UNDECIDED
 from distlog.state.settings import SettingsChange
 from distlog.state.topics import Partition, Topic
@@ -62,14 +62,25 @@ class KeyPlacement:
         partition_count = topic.partition_count
         return lambda block: keys_of_block(block, partition_count)
 
-    def check(self, partition: Partition, block: Block, is_kafka: bool) -> None:
-        """Check a block that the leader is about to propose.
+    def check(
+        self, partition: Partition, append: Append, is_kafka: bool, is_retry: Callable[[], bool]
+    ) -> None:
+        """The `AppendCheck` of a block's keys.
 
         Raises KeyMisplaced for a Kafka client, and InvalidRequest for the others.
         """
         topic = partition.topic
         if topic.partition_count == 1 or not _needs_keys(topic, is_kafka):
             return
+        try:
+            self._check_keys(partition, append.block, is_kafka)
+        except DistlogError:
+            # The first attempt may be older than the rule.
+            if not is_retry():
+                raise
+
+    def _check_keys(self, partition: Partition, block: Block, is_kafka: bool) -> None:
+        topic = partition.topic
         keys = keys_of_block(block, topic.partition_count)
         others = keys.partitions - {partition.name.partition}
         if others and is_kafka:

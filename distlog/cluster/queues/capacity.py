@@ -8,17 +8,20 @@ is the weight of its lines (key_lines.py).  Blocked jobs have rows, so the limit
 stop the very jobs that they wait for.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from distlog.cluster.queues.key_lines import KeyLines
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.writes import FollowUp
 from distlog.errors import InvalidRequest, TooManyDelayedJobs
 from distlog.records.block import Block
 from distlog.records.delays import DELAY_MS_MAX
 from distlog.records.partitions import TopicPartition
+from distlog.state.commands import Append
 from distlog.state.queues.settings import has_order
 from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX, StoredQueue
 from distlog.state.topics import Partition, Topic
@@ -141,7 +144,17 @@ class Capacity:
                     break
                 yield each.count
 
-    def check_delays(self, partition: Partition, block: Block) -> None:
+    def check_delays(
+        self, partition: Partition, append: Append, _is_kafka: bool, is_retry: Callable[[], bool]
+    ) -> FollowUp | None:
+        """The `AppendCheck` of a block's delays.  Its follow-up counts the delayed jobs."""
+        block = append.block
+        if block.due_ms <= 0 or is_retry():
+            return None
+        self._require_allowed_delays(partition, block)
+        return partial(self._count_delays, partition, block)
+
+    def _require_allowed_delays(self, partition: Partition, block: Block) -> None:
         """Raise InvalidRequest or TooManyDelayedJobs unless a block's delays are allowed."""
         topic = partition.topic
         delay_ms = self._delay_ms(block.due_ms)
@@ -188,7 +201,7 @@ class Capacity:
             return self._clock.wall_ms() + age_ms
         return 0
 
-    def count_delays(self, partition: Partition, block: Block) -> None:
+    def _count_delays(self, partition: Partition, block: Block) -> None:
         """Count the delayed jobs of a block that was proposed."""
         if block.due_ms <= self._clock.wall_ms() or not self._attachment.state.queues.by_name:
             return

@@ -42,7 +42,7 @@ class Attachment:
         self.detached_because = ""
         # Set when the node begins to stop.
         self.is_closing = False
-        # The background work of the present term.  `ReplicatedLog` cancels it when the term ends.
+        # The background work of the present term.  `CoreLog` cancels it when the term ends.
         self.term_tasks = Tasks(self._task_failed)
 
     def _task_failed(self, error: BaseException) -> None:
@@ -72,18 +72,22 @@ class Attachment:
         replica = self.attached
         return replica is not None and replica.raft.is_ready_leader and not self.is_closing
 
-    def require_leadership(self) -> None:
-        """Raise NotLeader, NoLeader or ShuttingDown unless this node takes writes."""
-        if self.is_closing or not self.replica.raft.is_ready_leader:
+    def require_leadership(self) -> Replica:
+        """Return the replica if this node takes writes.
+
+        Raises NotLeader, NoLeader or ShuttingDown otherwise.
+        """
+        replica = self.attached
+        if replica is None or self.is_closing or not replica.raft.is_ready_leader:
             raise self.refusal()
+        return replica
 
     def leading_term(self) -> int:
         """Return the term in which this node leads.
 
         Raises NotLeader, NoLeader or ShuttingDown if it accepts no writes.
         """
-        self.require_leadership()
-        return self.replica.raft.term
+        return self.require_leadership().raft.term
 
     def refusal(self) -> DistlogError:
         """Return the error for a write while this node is stopping or is not a ready leader.
@@ -112,7 +116,7 @@ class Attachment:
 
     def partition(self, name: TopicPartition) -> Partition:
         """Return a partition that this shard stores.  Raises TopicNotFound and WrongShard."""
-        found = self.state.partition_by_name(name)
+        found = self.replica.state_machine.partition_by_name(name)
         if found is None:
             raise not_found(name)
         if isinstance(found, ForeignPartition):

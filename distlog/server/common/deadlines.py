@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
-from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.core_log import CoreLog
 from distlog.errors import DistlogError, NoLeader, NotLeader, OutcomeUnknown, TopicNotFound
 
 RETRY_DELAY_S = 0.2
@@ -70,9 +70,7 @@ def not_confirmed(timeout_s: float) -> OutcomeUnknown:
     return OutcomeUnknown(cause=f"no majority confirmed it within {timeout_s:g} s")
 
 
-async def confirmed_refusal(
-    log: ReplicatedLog, refusal: DistlogError, timeout_s: float
-) -> DistlogError:
+async def confirmed_refusal(log: CoreLog, refusal: DistlogError, timeout_s: float) -> DistlogError:
     """Return the error for a write that this node refused at once.
 
     The error is `refusal` if the node still leads, otherwise NotLeader or NoLeader.
@@ -91,7 +89,7 @@ class RefusalConfirmer:
     everything that was acknowledged before the request.
     """
 
-    def __init__(self, log: ReplicatedLog, timeout_s: float) -> None:
+    def __init__(self, log: CoreLog, timeout_s: float) -> None:
         self._log = log
         self._timeout_s = timeout_s
         # For each class of refusal, the error that replaces it; None if such refusals stand.
@@ -110,7 +108,7 @@ class RefusalConfirmer:
         return self._replacements[kind] or refusal
 
 
-async def confirm(log: ReplicatedLog, timeout_s: float) -> None:
+async def confirm(log: CoreLog, timeout_s: float) -> None:
     """Return when this node has applied everything that was acknowledged before the call.
 
     Raises NoLeader.
@@ -122,7 +120,7 @@ async def confirm(log: ReplicatedLog, timeout_s: float) -> None:
         raise _leader_unknown(timeout_s) from None
 
 
-async def catch_up(log: ReplicatedLog, timeout_s: float) -> None:
+async def catch_up(log: CoreLog, timeout_s: float) -> None:
     """As `confirm`, for a check of permissions.
 
     Afterwards the node decides by the current rules and users.  Raises NoLeader.
@@ -134,21 +132,21 @@ async def catch_up(log: ReplicatedLog, timeout_s: float) -> None:
         raise _leader_unknown(timeout_s) from None
 
 
-async def confirm_leadership(log: ReplicatedLog, timeout_s: float) -> None:
+async def confirm_leadership(log: CoreLog, timeout_s: float) -> None:
     """As `confirm`, but this node must also be the leader.  Raises NotLeader and NoLeader."""
     if not log.is_leader and (leader_id := log.nodes().leader_id):
         raise NotLeader(leader_id=leader_id, leader_address="")
     await confirm(log, timeout_s)
 
 
-def redirect(log: ReplicatedLog) -> None:
+def redirect(log: CoreLog) -> None:
     """Raise NotLeader if this node knows the address of another leader."""
     status = log.status(with_topics=False)
     if status.leader_address and status.leader_id != status.node_id:
         raise NotLeader(leader_id=status.leader_id, leader_address=status.leader_address)
 
 
-async def confirm_if_possible(log: ReplicatedLog, timeout_s: float) -> None:
+async def confirm_if_possible(log: CoreLog, timeout_s: float) -> None:
     """As `confirm`, but if no leader answers, go on with this node's own state.
 
     An administrator who has just changed something expects to see it at any node.

@@ -37,7 +37,7 @@ def kafka_write(log, keys, *, topic="t", partition=0, value=b"kafka", stamp=None
     )
     future = asyncio.get_running_loop().create_future()
     name = TopicPartition(topic, partition)
-    log.writes.propose_append_for(future, name, Block.from_kafka(batch), stamp)
+    log.writes.propose_append_for(future, name, Block.from_kafka(batch), stamp, is_kafka=True)
     return future
 
 

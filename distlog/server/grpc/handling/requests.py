@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError, Message
 from distlog.api.large_field import SIZED, read_field
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import data_shards_in
-from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.core_log import CoreLog
 from distlog.errors import (
     InvalidRequest,
     PartitionCountChanged,
@@ -141,9 +141,7 @@ def _checked_partition(topic: str, partition: int) -> TopicPartition:
     return TopicPartition(topic or DEFAULT_TOPIC, partition)
 
 
-def partition_by_key(
-    log: ReplicatedLog, topic: str, request: log_pb2.ProduceRequest
-) -> TopicPartition:
+def partition_by_key(log: CoreLog, topic: str, request: log_pb2.ProduceRequest) -> TopicPartition:
     """Return the partition for a request with BY_KEY.  Raises InvalidRequest.
 
     For an unknown topic that is partition 0, so that the write fails like any other.
@@ -164,13 +162,13 @@ def partition_by_key(
     return TopicPartition(topic, partition_of_key(request.key, partition_count))
 
 
-def check_default_partition(log: ReplicatedLog, request: log_pb2.ProduceRequest) -> None:
+def check_default_partition(log: CoreLog, request: log_pb2.ProduceRequest) -> None:
     """Raise InvalidRequest if a key would go to partition 0 only because the request names none."""
     if not request.HasField("partition") and request.HasField("key"):
         _check_keys_of_partition_0(log, request, [request.key], f"{BY_KEY} for the key's partition")
 
 
-def check_default_batch_partition(log: ReplicatedLog, request: log_pb2.ProduceBatchRequest) -> None:
+def check_default_batch_partition(log: CoreLog, request: log_pb2.ProduceBatchRequest) -> None:
     """Do the same for the `records` of a batch.  Whoever encodes blocks chooses partitions too."""
     if request.records and not request.partition:
         keys = (record.key for record in request.records if record.HasField("key"))
@@ -178,7 +176,7 @@ def check_default_batch_partition(log: ReplicatedLog, request: log_pb2.ProduceBa
 
 
 def _check_keys_of_partition_0(
-    log: ReplicatedLog,
+    log: CoreLog,
     request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest,
     keys: Iterable[bytes],
     remedy: str,
@@ -202,7 +200,7 @@ def _check_keys_of_partition_0(
             return
 
 
-def check_single_partition(log: ReplicatedLog, request: log_pb2.ConsumeRequest) -> None:
+def check_single_partition(log: CoreLog, request: log_pb2.ConsumeRequest) -> None:
     """Raise InvalidRequest if the offset of a request could belong to several partitions."""
     if request.needs_single_partition and (count := several_partitions(log, request.topic)):
         problem = (
@@ -221,7 +219,7 @@ def _not_by_key(obstacle: str) -> InvalidRequest:
 
 
 def check_partition_count(
-    log: ReplicatedLog,
+    log: CoreLog,
     request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest | log_pb2.ConsumeKeyRequest,
 ) -> None:
     """Raise PartitionCountChanged if the client assumed another number of partitions.
@@ -234,13 +232,13 @@ def check_partition_count(
             raise PartitionCountChanged(request.topic or DEFAULT_TOPIC, partition_count)
 
 
-def record_size_max_of(log: ReplicatedLog, limits: ServerLimits, topic: str) -> int:
+def record_size_max_of(log: CoreLog, limits: ServerLimits, topic: str) -> int:
     """Return the size limit for a record of this topic: the topic's own, or else the node's."""
     own = log.reads.settings(topic).record_size_max
     return min(own, limits.topic_record_size_max) if own else limits.record_size_max
 
 
-def several_partitions(log: ReplicatedLog, topic: str) -> int:
+def several_partitions(log: CoreLog, topic: str) -> int:
     """Return the number of partitions for a response: 0 for one partition, or for no such topic."""
     try:
         partition_count = log.reads.partition_count(topic)

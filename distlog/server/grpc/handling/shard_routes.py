@@ -13,7 +13,7 @@ from typing import Any
 
 from distlog.api.shards import knows_shards
 from distlog.base.shard_roles import data_shards_in
-from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.core_log import CoreLog
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -34,7 +34,7 @@ from distlog.server.grpc.handling.rpcs import Rpc, Scope
 class ShardRoutes:
     """Use it only while `shards.is_sharded`."""
 
-    def __init__(self, log: ReplicatedLog, timeout_s: float) -> None:
+    def __init__(self, log: CoreLog, timeout_s: float) -> None:
         self._log = log
         self._timeout_s = timeout_s
         self.shards = log.shards

@@ -16,7 +16,7 @@ import numpy as np
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
-from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.core_log import CoreLog
 from distlog.errors import InvalidRequest, RecordTooLarge, causes
 from distlog.records import tags
 from distlog.records.block import (
@@ -67,7 +67,7 @@ class WriteRules(NamedTuple):
 class BlockChecker:
     """Checks the records of requests against the node's limits and their topic's rules."""
 
-    def __init__(self, log: ReplicatedLog, limits: ServerLimits, worker: Worker | None) -> None:
+    def __init__(self, log: CoreLog, limits: ServerLimits, worker: Worker | None) -> None:
         self._log = log
         self._limits = limits
         self._worker = worker
@@ -108,7 +108,7 @@ class BlockChecker:
     ) -> Block:
         """Return the checked block of a request.  Raises InvalidRequest and RecordTooLarge."""
         block = await self._checked(request, encoded, topic)
-        prepare = self._log.key_placement.preparation(topic, is_kafka=False)
+        prepare = self._log.writes.rules.preparation(topic)
         if prepare is not None and self._worker is not None and not _is_quickly_checked(block):
             await self._worker.submit(charged(stream_meter(), partial(prepare, block)))
         return block

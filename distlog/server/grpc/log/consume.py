@@ -24,10 +24,10 @@ from typing import NoReturn
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
+from distlog.cluster.core_log import CoreLog
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.attachment import not_found
-from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, InvalidRequest, NoLeader, OffsetOutOfRange, TopicNotFound
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, read_deadline
@@ -66,7 +66,7 @@ class ConsumeCalls:
 
     def __init__(
         self,
-        log: ReplicatedLog,
+        log: CoreLog,
         limits: ServerLimits,
         streams: OpenStreams,
         worker: Worker | None = None,
@@ -196,7 +196,7 @@ def consistency_of(
         ) from None
 
 
-def has_records_before(log: ReplicatedLog, name: TopicPartition, offset: int) -> bool:
+def has_records_before(log: CoreLog, name: TopicPartition, offset: int) -> bool:
     """Tell whether this node has the partition, and all its records before `offset`."""
     try:
         return offset <= log.reads.extent(name).high_watermark
@@ -207,7 +207,7 @@ def has_records_before(log: ReplicatedLog, name: TopicPartition, offset: int) ->
 class StartCheck:
     """Decides whether tails may begin."""
 
-    def __init__(self, log: ReplicatedLog) -> None:
+    def __init__(self, log: CoreLog) -> None:
         self._log = log
         # Until this time on the loop's clock, tails begin without trying to catch up.
         self._skips_until_s = float("-inf")
@@ -253,7 +253,7 @@ class StartCheck:
 
 
 async def tail_rendered(
-    log: ReplicatedLog,
+    log: CoreLog,
     name: TopicPartition,
     offset: int,
     size_max: int,
@@ -349,7 +349,7 @@ class BatchTail:
 
     def __init__(
         self,
-        log: ReplicatedLog,
+        log: CoreLog,
         request: log_pb2.ConsumeBatchRequest,
         write_all: WriteAll,
         renderer: Renderer,

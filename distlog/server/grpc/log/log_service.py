@@ -58,7 +58,7 @@ class LogService:
         produce_streams = ProduceStreams(produce, streams, budget, refused)
         self.produce_stream = produce_streams.produce_stream
         self.produce_batch = produce_streams.produce_batch
-        transact = TransactCall(produce)
+        transact = TransactCall(log, produce)
         self.transact = transact.transact
         consume = ConsumeCalls(log, limits, streams, worker)
         self.consume = consume.consume

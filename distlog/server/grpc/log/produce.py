@@ -14,7 +14,7 @@ from msgspec import Struct
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
 from distlog.base.tracing.spans import NO_TRACER, Tracer
-from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.core_log import CoreLog
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
@@ -49,7 +49,7 @@ class ProduceCalls:
 
     def __init__(
         self,
-        log: ReplicatedLog,
+        log: CoreLog,
         limits: ServerLimits,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,

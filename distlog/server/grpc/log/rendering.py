@@ -24,8 +24,8 @@ from google.protobuf.message import DecodeError
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
+from distlog.cluster.core_log import CoreLog
 from distlog.cluster.reads.status import Consistency
-from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import CorruptBatch, InvalidRequest, OffsetInGap
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
@@ -96,7 +96,7 @@ Pack = Callable[[Iterable[log_pb2.ConsumeResponse]], Iterable[Any]]
 class Renderer:
     """Knows the forms in which records are stored, and which of them a client understands."""
 
-    def __init__(self, log: ReplicatedLog, worker: Worker | None) -> None:
+    def __init__(self, log: CoreLog, worker: Worker | None) -> None:
         self._log = log
         self._kafka = KafkaRecords(worker)
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.groups.group_offsets import NewOffset
+from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.writes import ATOMIC_APPEND_COUNT_MAX, NewAppend
 from distlog.errors import GroupProtocolMismatch, InvalidRequest
 from distlog.server.common.deadlines import write_deadline
@@ -33,9 +34,9 @@ type AnyTransactRequest = log_pb2.TransactRequest | log_pb2.TransactIfRequest
 class TransactCall:
     """Checks a transaction, and proposes it."""
 
-    def __init__(self, produce: ProduceCalls) -> None:
+    def __init__(self, log: ReplicatedLog, produce: ProduceCalls) -> None:
         self._produce = produce
-        self._log = produce.log
+        self._log = log
 
     async def transact(
         self, request: log_pb2.TransactRequest, call: Call

@@ -97,8 +97,7 @@ class RefusedBatches:
 
     def accepted(self, stamp: ProducerStamp, partition: TopicPartition) -> None:
         """Forget the refusal after an accepted append: the missing batch has arrived."""
-        if self._refused:
-            self._refused.pop((stamp.producer_id, stamp.epoch, partition), None)
+        self._refused.pop((stamp.producer_id, stamp.epoch, partition), None)
 
 
 def _copy(error: DistlogError) -> DistlogError:

@@ -1,6 +1,6 @@
 """The errors that a Kafka client gets for the batches after a refused one."""
 
-from distlog.cluster.replica.refused_batches import REFUSED_COUNT_MAX, RefusedBatches
+from distlog.cluster.kafka_producers.refused_batches import REFUSED_COUNT_MAX, RefusedBatches
 from distlog.errors import (
     DistlogError,
     NoLeader,
