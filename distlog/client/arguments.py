@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from typing import Any, SupportsInt, TypeGuard
 
-from distlog.api.log.v1 import log_pb2
 from distlog.base.display import EPOCH
 from distlog.client.values import NULL, GivenHeaders, Offset
 from distlog.errors import InvalidRequest
@@ -368,30 +367,6 @@ def config_value(name: object, value: object) -> object:
     if not str(name).endswith(".ms"):
         raise TypeError(f"configs: {name!r} is no duration, so it takes no timedelta")
     return duration_ms(str(name), value)
-
-
-def configure_request(
-    topic: object,
-    texts: Mapping[str, str | None],
-    force: object,
-    allow_split: object,
-    **numbers: object,
-) -> log_pb2.ConfigureTopicRequest:
-    """Return the request that changes a topic.
-
-    Args:
-        texts: The result of `config_texts`.
-        numbers: The numeric settings, by the names of their fields.  None keeps a setting.
-    """
-    fields: dict[str, Any] = {name: optional_number(name, value) for name, value in numbers.items()}
-    return log_pb2.ConfigureTopicRequest(
-        topic=topic_name(topic),
-        configs={name: text for name, text in texts.items() if text is not None},
-        reset_configs=[name for name, text in texts.items() if text is None],
-        force=bool(force),
-        allow_split=flag("allow_split", allow_split),
-        **fields,
-    )
 
 
 def duration_s(name: str, value: object) -> float:

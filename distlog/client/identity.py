@@ -1,14 +1,8 @@
-"""The call that asks a node who the caller is, and its result."""
+"""The result of `Client.whoami`."""
 
 from dataclasses import dataclass, field
 
-from distlog.api.log.v1 import log_pb2
-from distlog.client.quota_admin import ClientQuota, quota_of
-from distlog.client.transport import retries
-from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.nodes import feature_attempt
-from distlog.client.transport.responses import rule_of
-from distlog.client.transport.routing import Routing
+from distlog.client.quota_admin import ClientQuota
 from distlog.client.values import Rule
 
 
@@ -44,21 +38,3 @@ class Identity:
     rules: tuple[Rule, ...]
     quotas: tuple[ClientQuota, ...]
     whole_subject: str = field(default="", repr=False)
-
-
-async def identity_at(routing: Routing, deadline: Deadline) -> Identity:
-    """Ask any node.  `Client.whoami` documents the call."""
-    attempt = feature_attempt("WhoAmI", log_pb2.WhoAmIRequest(), stub="cluster")
-    response: log_pb2.WhoAmIResponse = await retries.read(routing, attempt, deadline)
-    return Identity(
-        subject=response.subject,
-        login=response.login,
-        groups=tuple(response.groups),
-        expires_ms=response.expires_ms or None,
-        is_administrator=response.is_administrator,
-        needs_no_rule=response.needs_no_rule,
-        has_own_model=response.has_own_model,
-        rules=tuple(map(rule_of, response.rules)),
-        quotas=tuple(map(quota_of, response.quotas)),
-        whole_subject=response.whole_subject,
-    )

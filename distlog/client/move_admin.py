@@ -1,12 +1,11 @@
-"""The calls that move partitions between shards, and their values."""
+"""The methods of `Client` that move partitions between shards, and their values."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from distlog.api.log.v1 import log_pb2
-from distlog.base.shard_roles import CONTROLLER
+from distlog.client.admin import AdminCalls
 from distlog.client.arguments import (
     Duration,
     check_type,
@@ -16,11 +15,8 @@ from distlog.client.arguments import (
     topic_name,
     whole_number,
 )
-from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.nodes import feature_attempt
-from distlog.client.transport.routing import Routing
-from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
+from distlog.errors import InvalidRequest
 
 # The default limit of a copy, in bytes per second.
 MOVE_RATE_MAX = 50 << 20
@@ -111,33 +107,152 @@ class MoveStatus:
         return self.phase in ("done", "cancelled")
 
 
-class MoveAdmin:
-    """Sends the calls about moves to the controller's leader.  Each is safe to repeat."""
+class MoveMethods(AdminCalls):
+    async def move_topics(
+        self,
+        topics: str | Sequence[str],
+        *,
+        to: int,
+        partitions: Sequence[int] | None = None,
+        rate_max: int = MOVE_RATE_MAX,
+        allow_split: bool = False,
+        allow_leaving_first_shard: bool = False,
+        rerun_jobs: bool = False,
+        wait_s: Duration = 0,
+        dry_run: bool = False,
+    ) -> MovePlan:
+        """Begin to move partitions to another shard, and return the plan.
 
-    def __init__(self, routing: Routing, deadline: Callable[[], Deadline]) -> None:
-        self._routing = routing
-        self._deadline = deadline
+        The cluster finishes the move by itself: see `wait_for_move`.  A repeated call returns the
+        running move.  A move has one source, so call again for the plan's `later_sources`.
 
-    async def plan(self, move: log_pb2.WantedMove) -> MovePlan:
-        response = await self._ask("PlanMove", log_pb2.PlanMoveRequest(move=move))
+        Args:
+            topics: A topic, or several that change their shard at the same instant.
+            to: The shard that gets the partitions.
+            partitions: The numbers of the partitions in each topic; None for all.
+            rate_max: The limit of the copy in bytes per second, 50 MiB by default; 0 for none.
+            allow_split: Whether a topic on one shard may end up on several.  Python's transactions
+                can then no longer write to it.
+            allow_leaving_first_shard: Whether a topic may leave shard 0.  Python transactions that
+                commit offsets can then no longer write to it, and clients that know no shards can
+                no longer use it.
+            rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
+            wait_s: How long the cutover waits for running jobs and open transactions, at most a
+                day.  The defaults are 30 s for jobs and 10 s for Kafka's transactions, and a
+                shorter time does not lower them.  If the cutover holds a transaction back beyond
+                its timeout, the transaction aborts.
+            dry_run: Whether to return the plan without starting the move.
+
+        Returns:
+            The plan.  It has no topics, and no id, if nothing is left to move.
+
+        Raises:
+            InvalidRequest: The partitions cannot move, the move needs `allow_split` or
+                `allow_leaving_first_shard`, or another move runs.
+            TopicNotFound: A topic does not exist.
+        """
+        check_type("topics", topics, Iterable, "a str, or a list of them")
+        check_type("partitions", partitions, Iterable | None, "a list of numbers")
+        move = _wanted_move(rate_max, wait_s, allow_split, allow_leaving_first_shard, rerun_jobs)
+        move.target = _uint32("to", to)
+        move.topics.extend(map(topic_name, [topics] if isinstance(topics, str) else topics))
+        if partitions is not None:
+            move.partitions.extend(_uint32("partitions", number) for number in partitions)
+            if not move.partitions:
+                # The node would take an empty list for all partitions.
+                raise InvalidRequest("partitions", "name at least one, or pass None for all")
+        if flag("dry_run", dry_run):
+            return await self._plan_move(move)
+        return await self._start_move(move)
+
+    async def drain_shard(
+        self,
+        shard: int,
+        *,
+        to: int | None = None,
+        rate_max: int = MOVE_RATE_MAX,
+        allow_split: bool = False,
+        allow_leaving_first_shard: bool = False,
+        rerun_jobs: bool = False,
+        wait_s: Duration = 0,
+        dry_run: bool = False,
+    ) -> MovePlan:
+        """Begin to move all partitions off a shard, and return the plan.
+
+        From now on, the shard gets no new partitions.
+
+        The plan's `unmovable` names the topics that stay.  The shard remains in the cluster.
+
+        See `move_topics` for the other arguments.
+
+        Args:
+            shard: The shard to empty.
+            to: The shard that gets the partitions; None for the one with the most free space.
+            dry_run: Whether to return the plan without changing anything.
+
+        Returns:
+            The plan.  It has no topics, and no id, if nothing is left to move.
+
+        Raises:
+            InvalidRequest: No shard can take the partitions, the move needs `allow_split` or
+                `allow_leaving_first_shard`, or another move runs.
+        """
+        move = _wanted_move(rate_max, wait_s, allow_split, allow_leaving_first_shard, rerun_jobs)
+        move.drained_shard = _uint32("shard", shard)
+        if to is not None:
+            move.target = _uint32("to", to)
+        if flag("dry_run", dry_run):
+            return await self._plan_move(move)
+        # Mark the shard first, unless the move would be refused.
+        if not (await self._plan_move(move)).objections:
+            request = log_pb2.SetDrainingRequest(shard=move.drained_shard, is_draining=True)
+            await self._at_leader(lambda node: node.cluster.SetDraining, request)
+        return await self._start_move(move)
+
+    async def _plan_move(self, move: log_pb2.WantedMove) -> MovePlan:
+        request = log_pb2.PlanMoveRequest(move=move)
+        response = await self._ask_controller(lambda node: node.cluster.PlanMove, request)
         return _plan_of(response.plan)
 
-    async def start(self, move: log_pb2.WantedMove) -> MovePlan:
-        """Start a move.  A drain marks its shard first, unless the move would be refused."""
-        if move.HasField("drained_shard") and not (await self.plan(move)).objections:
-            await self.set_draining(move.drained_shard, is_draining=True)
-        response = await self._call("StartMove", log_pb2.StartMoveRequest(move=move))
+    async def _start_move(self, move: log_pb2.WantedMove) -> MovePlan:
+        request = log_pb2.StartMoveRequest(move=move)
+        response = await self._at_leader(lambda node: node.cluster.StartMove, request)
         return _plan_of(response.plan)
 
-    async def describe(self) -> MoveStatus | None:
-        response = await self._ask("DescribeMove", log_pb2.DescribeMoveRequest())
+    async def undrain_shard(self, shard: int) -> None:
+        """Allow new partitions on a drained shard again.
+
+        No partition moves back, and a running move goes on.
+
+        Args:
+            shard: The shard's number.
+        """
+        request = log_pb2.SetDrainingRequest(shard=_uint32("shard", shard), is_draining=False)
+        await self._at_leader(lambda node: node.cluster.SetDraining, request)
+
+    async def describe_move(self) -> MoveStatus | None:
+        """Return the running move, or else the last one; None if there has been none."""
+        request = log_pb2.DescribeMoveRequest()
+        response = await self._ask_controller(lambda node: node.cluster.DescribeMove, request)
         return _status_of(response.move) if response.HasField("move") else None
 
-    async def wait(self, move_id: int, timeout_s: float) -> MoveStatus:
-        """Return the status once the move has ended or is waiting, or when the time is up."""
-        deadline = Deadline(timeout_s)
+    async def wait_for_move(self, move_id: int, *, timeout_s: Duration) -> MoveStatus:
+        """Wait until a move is "done", "cancelled" or "waiting", and return its status.
+
+        Args:
+            move_id: The id from the move's plan.
+            timeout_s: After this time, return the status in any phase.  The move goes on.
+
+        Returns:
+            The status.  Only the phase "done" means success.
+
+        Raises:
+            InvalidRequest: This is not the cluster's latest move.
+        """
+        move_id = whole_number("move_id", move_id)
+        deadline = Deadline(duration_s("timeout_s", timeout_s))
         while True:
-            status = await self.describe()
+            status = await self.describe_move()
             if status is None or status.move_id != move_id:
                 problem = f"the cluster knows only its latest move, and that is not {move_id}"
                 raise InvalidRequest("move_id", problem)
@@ -145,69 +260,60 @@ class MoveAdmin:
                 return status
             await asyncio.sleep(min(POLL_INTERVAL_S, deadline.remaining_s()))
 
-    async def cancel(self, move_id: int) -> None:
-        request = log_pb2.CancelMoveRequest(move_id=whole_number("move_id", move_id))
-        await self._call("CancelMove", request)
+    async def cancel_move(self, move_id: int) -> None:
+        """Cancel a move.  The partitions stay on the source, and the target deletes its copy.
 
-    async def resume(
-        self, move_id: int, rate_max: int | None, rerun_jobs: bool | None, wait_s: Duration | None
+        Args:
+            move_id: The id from the move's plan or status.
+
+        Raises:
+            InvalidRequest: The move is unknown, or already committed.
+        """
+        request = log_pb2.CancelMoveRequest(move_id=whole_number("move_id", move_id))
+        await self._at_leader(lambda node: node.cluster.CancelMove, request)
+
+    async def resume_move(
+        self,
+        move_id: int,
+        *,
+        rate_max: int | None = None,
+        rerun_jobs: bool | None = None,
+        wait_s: Duration | None = None,
     ) -> None:
+        """Let a waiting move try again, or change the settings of a running one.
+
+        Args:
+            move_id: The id from the move's plan or status.
+            rate_max: As for `move_topics`; None keeps the setting.
+            rerun_jobs: As for `move_topics`; None keeps the setting.
+            wait_s: As for `move_topics`; None keeps the setting.
+
+        Raises:
+            InvalidRequest: The move does not run.
+        """
         request = log_pb2.ResumeMoveRequest(
             move_id=whole_number("move_id", move_id),
             rate_max=optional_number("rate_max", rate_max),
             rerun_jobs=None if rerun_jobs is None else flag("rerun_jobs", rerun_jobs),
             wait_ms=None if wait_s is None else _wait_ms(wait_s),
         )
-        await self._call("ResumeMove", request)
-
-    async def set_draining(self, shard: int, *, is_draining: bool) -> None:
-        request = log_pb2.SetDrainingRequest(shard=_uint32("shard", shard), is_draining=is_draining)
-        await self._call("SetDraining", request)
-
-    async def _ask(self, method: str, request: object) -> Any:
-        """As `_call`, for a call that changes nothing, and so leaves nothing in doubt."""
-        try:
-            return await self._call(method, request)
-        except OutcomeUnknown as error:
-            raise ShardUnavailable(
-                problem=error.cause, retry_delay_s=0.0, shard=CONTROLLER
-            ) from None
-
-    async def _call(self, method: str, request: object) -> Any:
-        attempt = feature_attempt(method, request, stub="cluster")
-        return await retries.at_leader(self._routing, attempt, self._deadline())
+        await self._at_leader(lambda node: node.cluster.ResumeMove, request)
 
 
-def topics_move(
-    topics: str | Iterable[str], partitions: Iterable[int] | None, to: int, **settings: object
+def _wanted_move(
+    rate_max: int,
+    wait_s: Duration,
+    allow_split: bool,
+    allow_leaving_first_shard: bool,
+    rerun_jobs: bool,
 ) -> log_pb2.WantedMove:
-    """Return the request to move topics.  Raises TypeError and InvalidRequest."""
-    check_type("topics", topics, Iterable, "a str, or a list of them")
-    check_type("partitions", partitions, Iterable | None, "a list of numbers")
-    move = _with_settings(**settings)
-    move.target = _uint32("to", to)
-    move.topics.extend(map(topic_name, [topics] if isinstance(topics, str) else topics))
-    if partitions is not None:
-        move.partitions.extend(_uint32("partitions", each) for each in partitions)
-        if not move.partitions:
-            # The node would take an empty list for all partitions.
-            raise InvalidRequest("partitions", "name at least one, or pass None for all")
-    return move
-
-
-def drain_move(shard: int, to: int | None, **settings: object) -> log_pb2.WantedMove:
-    """Return the request to drain a shard.  Raises TypeError and InvalidRequest."""
-    move = _with_settings(**settings)
-    move.drained_shard = _uint32("shard", shard)
-    if to is not None:
-        move.target = _uint32("to", to)
-    return move
-
-
-def _with_settings(rate_max: object, wait_s: object, **flags: object) -> log_pb2.WantedMove:
-    fields: dict[str, Any] = {name: flag(name, value) for name, value in flags.items()}
+    """Return a move with only its settings.  Raises TypeError and InvalidRequest."""
     return log_pb2.WantedMove(
-        rate_max=whole_number("rate_max", rate_max), wait_ms=_wait_ms(wait_s), **fields
+        rate_max=whole_number("rate_max", rate_max),
+        wait_ms=_wait_ms(wait_s),
+        allow_split=flag("allow_split", allow_split),
+        allow_leaving_first_shard=flag("allow_leaving_first_shard", allow_leaving_first_shard),
+        rerun_jobs=flag("rerun_jobs", rerun_jobs),
     )
 
 

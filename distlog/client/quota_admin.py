@@ -1,29 +1,25 @@
-"""The calls that set and show quotas, and their values."""
+"""The methods of `Client` that set and show quotas, and their values."""
 
 import asyncio
 import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 
 import grpc.aio
 
 from distlog.api.client_id import CLIENT_ID
 from distlog.api.log.v1 import log_pb2
+from distlog.client.admin import AdminCalls, all_servers
 from distlog.client.arguments import optional_number
-from distlog.client.transport import retries
 from distlog.client.transport.address_book import Advertiser
-from distlog.client.transport.attempts import RETRIED, Deadline, read_error
+from distlog.client.transport.attempts import RETRIED, read_error
 from distlog.client.transport.environment import client_id_in_environment
-from distlog.client.transport.nodes import feature_attempt
-from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
+from distlog.client.transport.routing import POLL_TIMEOUT_S
 from distlog.errors import InvalidRequest, NotAuthenticated
 
 # The characters that gRPC allows in metadata.
 CLIENT_ID_TEXT = re.compile(r"[!-~]([ -~]{0,253}[!-~])?")
-
-_attempt = partial(feature_attempt, stub="cluster")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,58 +65,94 @@ class QuotaUsage:
     throttled_percentage: float
 
 
-def client_id_metadata(client_id: str | None) -> tuple[tuple[str, str], ...]:
-    """Return the metadata that names a client in each call.  Raises InvalidRequest.
+class QuotaMethods(AdminCalls):
+    async def set_quota(
+        self,
+        *,
+        subject: str = "",
+        client_id: str = "",
+        producer_byte_rate: int | None = None,
+        consumer_byte_rate: int | None = None,
+        request_percentage: float | None = None,
+    ) -> None:
+        """Set limits for a subject, a client id, or both.
 
-    If `client_id` is None, the id comes from the environment.
-    """
-    if client_id is None:
-        client_id = client_id_in_environment()
-    if client_id == "":
-        return ()
-    if not isinstance(client_id, str) or not CLIENT_ID_TEXT.fullmatch(client_id):
-        raise InvalidRequest("client_id", "must be at most 255 printable characters of ASCII")
-    return ((CLIENT_ID, client_id),)
+        A limit of None stays as it is, and 0 removes the limit.
 
+        Args:
+            subject: The subject to limit.  "*" stands for each subject without a quota of its own.
+            client_id: The client id to limit.  "*" stands for each id without a quota of its own.
+            producer_byte_rate: The limit for writes at each node, in bytes per second.
+            consumer_byte_rate: The limit for reads at each node, in bytes per second.
+            request_percentage: The limit for each node's time, in percent of one core.
 
-def quota_request(quota: ClientQuota) -> log_pb2.SetQuotaRequest:
-    """Return the request that sets the limits which are not None.  Raises InvalidRequest."""
-    percentage = quota.request_percentage
-    is_number = isinstance(percentage, int | float) and 0 <= percentage < math.inf
-    if percentage is not None and not is_number:
-        raise InvalidRequest("request_percentage", f"must be a number above 0, not {percentage!r}")
-    try:
-        message = log_pb2.Quota(subject=quota.subject, client_id=quota.client_id)
-    except TypeError, ValueError:
-        raise InvalidRequest("quota", "subject and client_id must be text") from None
-    limits = log_pb2.Quota(
-        producer_byte_rate=optional_number("producer_byte_rate", quota.producer_byte_rate),
-        consumer_byte_rate=optional_number("consumer_byte_rate", quota.consumer_byte_rate),
-        request_percentage=percentage,
-    )
-    if not limits.ListFields():
-        raise InvalidRequest("quota", "the request changes nothing: name a limit")
-    message.MergeFrom(limits)
-    return log_pb2.SetQuotaRequest(quota=message)
-
-
-class QuotaAdmin:
-    """Sends the calls about quotas, which `Client` documents."""
-
-    def __init__(self, routing: Routing) -> None:
-        self._routing = routing
-
-    async def set(self, quota: ClientQuota, deadline: Deadline) -> None:
-        await retries.at_leader(self._routing, _attempt("SetQuota", quota_request(quota)), deadline)
-
-    async def list(self, deadline: Deadline) -> Sequence[ClientQuota]:
-        response: log_pb2.ListQuotasResponse = await retries.at_leader(
-            self._routing, _attempt("ListQuotas", log_pb2.ListQuotasRequest()), deadline
+        Raises:
+            InvalidRequest: A name or a limit is invalid, or no limit is given.
+            NotAuthorized: The caller may not change quotas.
+        """
+        is_number = isinstance(request_percentage, int | float)
+        if request_percentage is not None and not (
+            is_number and 0 <= request_percentage < math.inf
+        ):
+            problem = f"must be a number above 0, not {request_percentage!r}"
+            raise InvalidRequest("request_percentage", problem)
+        try:
+            quota = log_pb2.Quota(subject=subject, client_id=client_id)
+        except TypeError, ValueError:
+            raise InvalidRequest("quota", "subject and client_id must be text") from None
+        limits = log_pb2.Quota(
+            producer_byte_rate=optional_number("producer_byte_rate", producer_byte_rate),
+            consumer_byte_rate=optional_number("consumer_byte_rate", consumer_byte_rate),
+            request_percentage=request_percentage,
         )
-        return [quota_of(each) for each in response.quotas]
+        if not limits.ListFields():
+            raise InvalidRequest("quota", "the request changes nothing: name a limit")
+        quota.MergeFrom(limits)
+        request = log_pb2.SetQuotaRequest(quota=quota)
+        await self._at_leader(lambda node: node.cluster.SetQuota, request)
 
-    async def usage(self) -> Sequence[QuotaUsage]:
-        """Ask the known members of all shards."""
+    async def remove_quota(self, *, subject: str = "", client_id: str = "") -> None:
+        """Remove all limits of a quota, if it has any.
+
+        Args:
+            subject: The quota's subject, as for `set_quota`.
+            client_id: The quota's client id, as for `set_quota`.
+
+        Raises:
+            InvalidRequest: A name is invalid.
+            NotAuthorized: The caller may not change quotas.
+        """
+        await self.set_quota(
+            subject=subject,
+            client_id=client_id,
+            producer_byte_rate=0,
+            consumer_byte_rate=0,
+            request_percentage=0,
+        )
+
+    async def list_quotas(self) -> Sequence[ClientQuota]:
+        """Return the quotas, in the order in which they were added.
+
+        Raises:
+            NotAuthorized: The caller may not list quotas.
+        """
+        request = log_pb2.ListQuotasRequest()
+        response = await self._at_leader(lambda node: node.cluster.ListQuotas, request)
+        return [quota_of(quota) for quota in response.quotas]
+
+    async def quota_usage(self) -> Sequence[QuotaUsage]:
+        """Return how much of their quotas the clients use, the most throttled ones first.
+
+        Each node that answers reports up to 100 clients.
+
+        The result is empty while the cluster has no quota.
+
+        Raises:
+            NotAuthorized: The caller may not see the usage.
+            Unreachable: No node answers.
+        """
+        # Learn the members of all shards first, so that each of them is asked.
+        await all_servers(self)
         answers = await asyncio.gather(*map(self._usage_at, self._routing.book.members))
         found = [each for answer in answers for each in answer]
         return sorted(found, key=lambda each: (-each.throttled_percentage, -each.time_percentage))
@@ -147,6 +179,20 @@ class QuotaAdmin:
             )
             for each in response.clients
         ]
+
+
+def client_id_metadata(client_id: str | None) -> tuple[tuple[str, str], ...]:
+    """Return the metadata that names a client in each call.  Raises InvalidRequest.
+
+    If `client_id` is None, the id comes from the environment.
+    """
+    if client_id is None:
+        client_id = client_id_in_environment()
+    if client_id == "":
+        return ()
+    if not isinstance(client_id, str) or not CLIENT_ID_TEXT.fullmatch(client_id):
+        raise InvalidRequest("client_id", "must be at most 255 printable characters of ASCII")
+    return ((CLIENT_ID, client_id),)
 
 
 def quota_of(quota: log_pb2.Quota) -> ClientQuota:

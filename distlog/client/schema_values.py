@@ -5,20 +5,21 @@ The schema libraries are imported only when the first schema is parsed.
 
 from __future__ import annotations
 
-import base64
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from distlog.api.log.v1 import log_pb2
+from distlog.client.arguments import check_integers, check_texts
 from distlog.client.schema_admin import (
     GivenSchema,
+    SchemaMethods,
     SchemaReference,
     SchemaVersion,
-    schema_message,
+    descriptor_of,
     schema_text,
 )
-from distlog.errors import InvalidRequest, SchemaMismatch
+from distlog.client.transport.routing import Routing
+from distlog.errors import SchemaMismatch
 from distlog.schemas.formats import parse
 from distlog.schemas.json_values import with_long_numbers_as
 from distlog.schemas.source import JSON, PROTOBUF, ReferencedSource, Schema, SchemaSource
@@ -29,8 +30,6 @@ if TYPE_CHECKING:
 
 # The most schemas that a client caches.  It drops the oldest schema first.
 CACHED_MAX = 1000
-# The registry has these files built in.
-BUILT_IN = ("google/protobuf/", "google/type/", "confluent/")
 
 
 class Keyed(Protocol):
@@ -110,6 +109,79 @@ class SchemaCache:
         return schema
 
 
+class EncodingMethods(SchemaMethods):
+    """The methods of `Client` that encode and decode values with the registry's schemas."""
+
+    def __init__(self, routing: Routing, timeout_s: float) -> None:
+        super().__init__(routing, timeout_s)
+        self.schema_cache = SchemaCache(self.get_schema)
+
+    async def encoder(
+        self,
+        subject: str,
+        schema: GivenSchema | None = None,
+        *,
+        schema_type: str = "AVRO",
+        references: Sequence[SchemaReference] = (),
+        version: int = 0,
+        message: str = "",
+    ) -> Encoder:
+        """Return a function that encodes a value as Confluent's serializers do.
+
+        By default it uses the latest schema of the subject.
+        With `schema`, this method also raises the errors of `register_schema`.
+
+        Args:
+            subject: The name of the schema subject.
+            schema: A schema to register first, and to use: a text or JSON of `schema_type`, or a
+                generated Protobuf class.
+            schema_type: As for `register_schema`.
+            references: As for `register_schema`.
+            version: The version to use instead of the latest.
+            message: The Protobuf message that dictionaries encode; by default the first message.
+
+        Raises:
+            SchemaNotFound: The subject or the version does not exist.
+        """
+        check_texts(message=message)
+        check_integers(version=version)
+        if isinstance(schema, type):
+            message = descriptor_of("schema", schema).full_name
+        elif schema is not None:
+            schema = schema_text("schema", schema)
+        if schema is not None:
+            registered = await self.register_schema(
+                subject, schema, schema_type=schema_type, references=references
+            )
+            version = registered.version
+        return Encoder(await self.get_schema(subject, version), message)
+
+    async def decode(
+        self, record: Encoded, *, key: bool = False, into: type | None = None, as_json: bool = False
+    ) -> Any:
+        """Decode the value or the key of a record with the schema that it names.
+
+        Args:
+            record: A record, a job, or bytes.
+            key: Whether to decode the key instead of the value.
+            into: The generated Protobuf class of the result.
+            as_json: Whether to return only JSON's types.
+
+        Returns:
+            Python values for Avro and JSON, a message for Protobuf, and None for a tombstone.
+
+        Raises:
+            SchemaMismatch: The bytes name no schema, or do not fit it.  With `into`, they must
+                fit that class instead.
+            SchemaNotFound: The registry does not have the named schema.
+        """
+        framed = framed_of(record, key)
+        if framed is None:
+            return None
+        schema = await self.schema_cache.get(framed.schema)
+        return decoded(schema, framed, into, as_json)
+
+
 def parsed(version: SchemaVersion) -> Schema:
     """Return the parsed schema of a result of `get_schema`."""
     versions = {(each.subject, each.version): each for each in version.dependencies}
@@ -187,45 +259,3 @@ def decoded(schema: Schema, framed: Framed, into: Any, as_json: bool) -> Any:
     if schema.type != PROTOBUF:
         raise SchemaMismatch("value", f"it is {schema.type}, not {wanted}")
     return cast("ProtobufSchema", schema).read(framed.payload, into)
-
-
-async def given_schema(
-    given: GivenSchema,
-    schema_type: str,
-    references: Iterable[SchemaReference],
-    version_of: Callable[..., Awaitable[SchemaVersion]],
-) -> log_pb2.Schema:
-    """Convert a text, parsed JSON or a Protobuf class to a `Schema` message.
-
-    Raises TypeError and InvalidRequest.
-
-    Args:
-        version_of: `Client.register_schema` or `find_schema`, for the imports of a Protobuf class.
-    """
-    if not isinstance(given, type):
-        return schema_message(schema_text("text", given), schema_type, references)
-    text, imports = await _file_schema(descriptor_of("text", given).file, version_of)
-    return schema_message(text, PROTOBUF, imports)
-
-
-def descriptor_of(name: str, message_class: type) -> Any:
-    """Return the descriptor of a generated class.  Raises InvalidRequest about `name`."""
-    if not hasattr(message_class, "DESCRIPTOR"):
-        raise InvalidRequest(name, f"{message_class.__name__} is no Protobuf message class")
-    return message_class.DESCRIPTOR
-
-
-async def _file_schema(
-    file: Any, version_of: Callable[..., Awaitable[SchemaVersion]]
-) -> tuple[str, list[SchemaReference]]:
-    """Return the text and the references of a FileDescriptor.
-
-    The subject of an imported file is its path, as with Confluent's serializers.
-    """
-    references = []
-    for each in file.dependencies:
-        if not each.name.startswith(BUILT_IN):
-            text, imports = await _file_schema(each, version_of)
-            found = await version_of(each.name, text, schema_type=PROTOBUF, references=imports)
-            references.append(SchemaReference(each.name, each.name, found.version))
-    return base64.b64encode(file.serialized_pb).decode(), references

@@ -1,18 +1,20 @@
-"""The calls about shards, and their values."""
+"""`Client.list_shards` and its value, and the calls with which commands repair shards."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client.admin import AdminCalls
 from distlog.client.node_admin import servers_at
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.nodes import attempt_of
 from distlog.client.transport.responses import member_of
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import view_of
 from distlog.client.values import Member
-from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, Unreachable
+from distlog.errors import InvalidRequest, Unreachable
 
 # A node that does not answer within this time counts as gone.
 PROBE_TIMEOUT_S = 3.0
@@ -64,60 +66,53 @@ class ShardSummary:
     stale_size: int = 0
 
 
-async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
-    request = log_pb2.ListShardsRequest()
-    try:
-        response: log_pb2.ListShardsResponse = await retries.at_leader(
-            routing,
-            lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s),
-            deadline,
-        )
-    except OutcomeUnknown as error:
-        # The call changes nothing, so nothing is in doubt.
-        raise ShardUnavailable(problem=error.cause, retry_delay_s=0.0, shard=0) from None
-    return [
-        ShardSummary(
-            number=each.number,
-            cluster_id=each.cluster_id,
-            state=each.state,
-            problem=each.problem,
-            leader_id=each.leader_id,
-            members=tuple(map(member_of, each.members)),
-            partition_count=each.partition_count,
-            size=each.size if each.HasField("size") else None,
-            orders_behind=each.orders_behind,
-            differing_flags=tuple(each.differing_flags),
-            is_full=each.is_full,
-            free_size=each.free_size if each.HasField("free_size") else None,
-            byte_rate=each.byte_rate if each.HasField("byte_rate") else None,
-            record_rate=each.record_rate if each.HasField("record_rate") else None,
-            is_draining=each.is_draining,
-            stale_partitions=tuple(each.stale_partitions),
-            stale_size=each.stale_size,
-        )
-        for each in response.shards
-    ]
+class ShardMethods(AdminCalls):
+    async def list_shards(self) -> Sequence[ShardSummary]:
+        """Return the shards by number.  A cluster without data shards has only shard 0.
+
+        Raises:
+            NoLeader: Shard 0 has no leader.
+        """
+        request = log_pb2.ListShardsRequest()
+        response = await self._ask_controller(lambda node: node.cluster.ListShards, request)
+        return list(map(_summary_of, response.shards))
+
+
+def _summary_of(shard: log_pb2.ShardSummary) -> ShardSummary:
+    return ShardSummary(
+        number=shard.number,
+        cluster_id=shard.cluster_id,
+        state=shard.state,
+        problem=shard.problem,
+        leader_id=shard.leader_id,
+        members=tuple(map(member_of, shard.members)),
+        partition_count=shard.partition_count,
+        size=shard.size if shard.HasField("size") else None,
+        orders_behind=shard.orders_behind,
+        differing_flags=tuple(shard.differing_flags),
+        is_full=shard.is_full,
+        free_size=shard.free_size if shard.HasField("free_size") else None,
+        byte_rate=shard.byte_rate if shard.HasField("byte_rate") else None,
+        record_rate=shard.record_rate if shard.HasField("record_rate") else None,
+        is_draining=shard.is_draining,
+        stale_partitions=tuple(shard.stale_partitions),
+        stale_size=shard.stale_size,
+    )
 
 
 async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> bool:
     """Remove a shard, and tell whether it existed."""
     request = log_pb2.RemoveShardRequest(number=number)
-    response: log_pb2.RemoveShardResponse = await retries.at_leader(
-        routing,
-        lambda node, timeout_s: node.cluster.RemoveShard(request, timeout=timeout_s),
-        deadline,
-    )
+    attempt = attempt_of(lambda node: node.cluster.RemoveShard, request)
+    response = await retries.at_leader(routing, attempt, deadline)
     return response.has_existed
 
 
 async def discard_stale_copies(routing: Routing, number: int, deadline: Deadline) -> int:
     """Delete the stale copies of a shard, and return their number."""
     request = log_pb2.DiscardStaleCopiesRequest(number=number)
-    response: log_pb2.DiscardStaleCopiesResponse = await retries.at_leader(
-        routing,
-        lambda node, timeout_s: node.cluster.DiscardStaleCopies(request, timeout=timeout_s),
-        deadline,
-    )
+    attempt = attempt_of(lambda node: node.cluster.DiscardStaleCopies, request)
+    response = await retries.at_leader(routing, attempt, deadline)
     return response.partition_count
 
 
@@ -158,12 +153,8 @@ async def replace_shard(
 async def _call_replace(
     routing: Routing, request: log_pb2.ReplaceShardRequest, deadline: Deadline
 ) -> log_pb2.ReplaceShardResponse:
-    response: log_pb2.ReplaceShardResponse = await retries.at_leader(
-        routing,
-        lambda node, timeout_s: node.cluster.ReplaceShard(request, timeout=timeout_s),
-        deadline,
-    )
-    return response
+    attempt = attempt_of(lambda node: node.cluster.ReplaceShard, request)
+    return await retries.at_leader(routing, attempt, deadline)
 
 
 async def _group_at(routing: Routing, address: str) -> log_pb2.GetServersResponse:

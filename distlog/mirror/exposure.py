@@ -7,7 +7,7 @@ demands that the target has some.
 from distlog.base.addresses import host_and_port, is_loopback
 from distlog.base.display import count_text
 from distlog.client import Client
-from distlog.client.admin import list_available
+from distlog.client.topic_admin import list_available
 from distlog.errors import InvalidRequest, NotAuthorized
 from distlog.mirror.mirror import Mirror
 from distlog.mirror.values import SourceFailed

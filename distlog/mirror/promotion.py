@@ -8,7 +8,7 @@ from distlog.base.display import count_text, names_text, time_text
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
 from distlog.client import Client, TopicRange
-from distlog.client.admin import list_available
+from distlog.client.topic_admin import list_available
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each

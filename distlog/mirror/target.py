@@ -11,7 +11,7 @@ from distlog.client import NULL, Client, Record
 from distlog.client.admin import routing_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.nodes import RemoteNode, feature_attempt
+from distlog.client.transport.nodes import RemoteNode, attempt_of
 from distlog.client.transport.placement import at_partition, check_owner
 from distlog.client.transport.routing import Routing
 from distlog.errors import OffsetInGap, RecordTooLarge
@@ -204,20 +204,15 @@ async def _commit(client: Client, group: str, offsets: Sequence[log_pb2.GroupOff
 async def mirror_queue(
     client: Client, request: log_pb2.MirrorQueueRequest
 ) -> log_pb2.MirrorQueueResponse:
-    attempt = feature_attempt("MirrorQueue", request, stub="queues")
-    response: log_pb2.MirrorQueueResponse = await retries.at_leader(
-        routing_of(client), attempt, Deadline(TIMEOUT_S)
-    )
-    return response
+    attempt = attempt_of(lambda node: node.queues.MirrorQueue, request)
+    return await retries.at_leader(routing_of(client), attempt, Deadline(TIMEOUT_S))
 
 
 async def list_queues(client: Client) -> Sequence[log_pb2.QueueSummary]:
     """Return the queues.  Those with a shard that is down have no topics."""
     request = log_pb2.ListQueuesRequest(partial=True)
-    attempt = feature_attempt("ListQueues", request, stub="queues")
-    response: log_pb2.ListQueuesResponse = await retries.at_leader(
-        routing_of(client), attempt, Deadline(TIMEOUT_S)
-    )
+    attempt = attempt_of(lambda node: node.queues.ListQueues, request)
+    response = await retries.at_leader(routing_of(client), attempt, Deadline(TIMEOUT_S))
     return list(response.queues)
 
 

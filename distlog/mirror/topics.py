@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, TopicRange
-from distlog.client.admin import list_available
+from distlog.client.topic_admin import list_available
 from distlog.errors import InvalidRequest, causes
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each, together

@@ -29,7 +29,6 @@ from distlog.node.embedded import OpenLog
 RECORDED = Path(__file__).parents[1] / "reference" / "api.txt"
 # Members that only other parts of distlog use, by the class that defines them.
 INTERNAL = {
-    "AdminMethods": {"schema_cache"},
     "Batch": {
         "count_records",
         "decode_from",
@@ -53,6 +52,7 @@ INTERNAL = {
     },
     "DistlogError": {"text"},
     "Encoder": {"schema"},
+    "EncodingMethods": {"schema_cache"},
     "Job": {
         "confirmation",
         "held_retry",

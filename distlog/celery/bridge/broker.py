@@ -16,7 +16,7 @@ from distlog.celery.bridge.sends import Sends, Writes
 from distlog.celery.bridge.task_queues import TaskQueue, record_of
 from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
 from distlog.client import Client
-from distlog.client.admin import shards_of_topic
+from distlog.client.topic_admin import shards_of_topic
 from distlog.errors import DistlogError, InvalidRequest, TopicNotFound
 
 logger = logging.getLogger("distlog.client.celery")

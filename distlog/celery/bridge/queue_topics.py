@@ -20,7 +20,7 @@ from distlog.celery.bridge.topics import (
 from distlog.celery.once import warn_once
 from distlog.celery.protocol import BrokerSettings
 from distlog.client import Client, TopicRange
-from distlog.client.admin import shards_of_topic
+from distlog.client.topic_admin import shards_of_topic
 from distlog.errors import InvalidRequest, ShardUnavailable, TopicNotFound, causes
 
 logger = logging.getLogger("distlog.client.celery")

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from distlog.celery.once import warn_once
 from distlog.client import Client, TopicRange
-from distlog.client.admin import shards_of_topic
+from distlog.client.topic_admin import shards_of_topic
 from distlog.errors import InvalidRequest, NotAuthorized, TopicNotFound, causes
 
 logger = logging.getLogger("distlog.client.celery")

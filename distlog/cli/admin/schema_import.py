@@ -23,7 +23,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from distlog.base.display import names_text
 from distlog.cli.admin.source_registry import SourceReference, SourceRegistry, SourceVersion
 from distlog.client import Client, SchemaReference, SchemaSubject, SchemaVersion
-from distlog.client.admin import list_available
+from distlog.client.topic_admin import list_available
 from distlog.errors import (
     NotAuthorized,
     SchemaChangeRefused,

@@ -394,7 +394,7 @@ async def act(namespace: argparse.Namespace) -> None:
 
 
 async def list_topics(client: Client, namespace: argparse.Namespace) -> ActionResult:
-    from distlog.client.admin import list_available
+    from distlog.client.topic_admin import list_available
 
     topics, unavailable = await list_available(client)
     fields = {"topics": [topic_fields(topic) for topic in topics]}

@@ -262,7 +262,7 @@ def add_partition_argument(parser: argparse.ArgumentParser, meaning: str) -> Non
 
 async def chosen(client: Client, topic: str, partition: int | None) -> TopicPart:
     """Describe the partition that `--partition` names, or all.  Raises PartitionNotFound."""
-    from distlog.client.admin import describe_part
+    from distlog.client.topic_admin import describe_part
 
     return await describe_part(client, topic, partition)
 

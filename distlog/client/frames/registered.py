@@ -15,7 +15,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from distlog.api.log.v1 import log_pb2
 from distlog.client.frames.avro_values import avro_fields, avro_object
 from distlog.client.frames.column_types import BRANCH_FIELD, Fields, mapped, scalars_of
 from distlog.client.frames.columns import header_values
@@ -25,9 +24,8 @@ from distlog.client.frames.json_values import loaded, types_headers
 from distlog.client.frames.merging import common, evolved, merged_fields
 from distlog.client.frames.protobuf_values import protobuf_fields, protobuf_object
 from distlog.client.frames.typed_values import UNIT_NS, Temporal, parts_of
-from distlog.client.schema_admin import SchemaAdmin, SchemaVersion
+from distlog.client.schema_admin import SchemaMethods
 from distlog.client.schema_values import SchemaCache, parsed
-from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import NotAuthorized, SchemaInvalid, SchemaMismatch, SchemaNotFound
@@ -48,19 +46,14 @@ class RegisteredValues:
     """Reads the values of one topic.  Use it in the event loop of its routing."""
 
     def __init__(self, routing: Routing, topic: str, timeout_s: float) -> None:
-        self._admin = SchemaAdmin(routing)
-        self._timeout_s = timeout_s
+        self._registry = SchemaMethods(routing, timeout_s)
         self._subject = f"{topic or DEFAULT_TOPIC}-value"
         # The client's own cache is not used, because it may belong to another event loop.
-        self._cache = SchemaCache(self._get)
-
-    async def _get(self, **which: Any) -> SchemaVersion:
-        request = log_pb2.GetSchemaRequest(with_dependencies=True, **which)
-        return await self._admin.get(request, Deadline(self._timeout_s))
+        self._cache = SchemaCache(self._registry.get_schema)
 
     async def latest(self) -> tuple[int, Schema]:
         """Return the id and the latest schema of the subject.  Raises SchemaNotFound."""
-        latest = await self._get(subject=self._subject)
+        latest = await self._registry.get_schema(subject=self._subject)
         return latest.schema_id, parsed(latest)
 
     async def _schemas(self, raw: pa.Table) -> Schemas:

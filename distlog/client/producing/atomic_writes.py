@@ -287,26 +287,21 @@ async def transact(
     """Make one attempt at a node.  `wait_max_ms` is the field of TransactIf."""
 
     async def call(commit: log_pb2.CommitOffsetsRequest | None) -> log_pb2.TransactResponse:
-        request: log_pb2.TransactRequest | log_pb2.TransactIfRequest
-        if conditions:
-            method = "TransactIf"
+        try:
+            if not conditions:
+                plain = log_pb2.TransactRequest(appends=appends, commit=commit)
+                metadata = size_metadata(plain.ByteSize())
+                return await attempt(span, node, node.log.Transact, plain, timeout_s, metadata)
             request = log_pb2.TransactIfRequest(
                 appends=appends, commit=commit, conditions=conditions, wait_max_ms=wait_max_ms
             )
-        else:
-            method = "Transact"
-            request = log_pb2.TransactRequest(appends=appends, commit=commit)
-        metadata = size_metadata(request.ByteSize())
-        try:
-            response: log_pb2.TransactResponse = await attempt(
-                span, node, method, request, timeout_s, metadata
-            )
+            metadata = size_metadata(request.ByteSize())
+            return await attempt(span, node, node.log.TransactIf, request, timeout_s, metadata)
         except grpc.aio.AioRpcError as error:
             if conditions and is_unknown_call(error):
                 older = f"{node.title} (an older version)"
                 raise UpgradeNeeded("Conditions on keys", older) from None
             # `GroupMembership.commit_in` catches distlog's errors, not those of gRPC.
             raise write_error(error, node.title) from None
-        return response
 
     return await with_commit(call)

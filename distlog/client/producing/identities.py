@@ -306,9 +306,9 @@ async def open_identity(
         check_owner: See `retries.at_leader`.
     """
     request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic, epoch=epoch)
-    answer: log_pb2.OpenProducerResponse = await retries.at_leader(
+    answer = await retries.at_leader(
         routing,
-        lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s),
+        lambda node, timeout_s: attempt(span, node, node.log.OpenProducer, request, timeout_s),
         deadline,
         check_owner=check_owner,
     )

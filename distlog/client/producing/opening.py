@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import ProducerIdentity, open_identity
-from distlog.client.producing.traced import attempt
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
+from distlog.client.transport.nodes import attempt_of
 from distlog.client.transport.placement import require_served, shards_to_call
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
@@ -175,9 +175,7 @@ async def check_epoch(
     )
     with contextlib.suppress(OutOfSequence):
         await retries.at_leader(
-            routing,
-            lambda node, timeout_s: attempt(None, node, "Produce", request, timeout_s),
-            deadline,
+            routing, attempt_of(lambda node: node.log.Produce, request), deadline
         )
 
 

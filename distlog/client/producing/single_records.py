@@ -501,10 +501,7 @@ class SingleRecords:
         metadata = size_metadata(request.ByteSize())
 
         async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceResponse:
-            response: log_pb2.ProduceResponse = await attempt(
-                call.span, node, "Produce", request, timeout_s, metadata
-            )
-            return response
+            return await attempt(call.span, node, node.log.Produce, request, timeout_s, metadata)
 
         delivery = Delivery([request], send, call.deadline, call.span)
         response = await self._identities.deliver(self._noted([call], delivery))

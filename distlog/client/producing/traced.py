@@ -6,12 +6,12 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import grpc.aio
 
 from distlog.base.tracing.spans import NO_TRACER, Attributes, Parent, Span, SpanKind, Tracer
-from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.nodes import RemoteNode, UnaryCall, call_name
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import DistlogError
 
@@ -82,23 +82,22 @@ def transacting(tracer: Tracer, parent: Parent | None, record_count: int) -> Ite
         span.end()
 
 
-async def attempt(
+async def attempt[Request, Response](
     span: Span | None,
     node: RemoteNode,
-    method: str,
-    request: Any,
+    call: UnaryCall[Request, Response],
+    request: Request,
     timeout_s: float,
     metadata: tuple[tuple[str, str], ...] = (),
-) -> Any:
-    """Make one call to one node; return the response.
+) -> Response:
+    """Make a call of the node's stub `log`; return the response.
 
     Args:
         span: The parent of the call's span, whose trace the node continues; None if not traced.
     """
-    call = getattr(node.log, method)
     if span is None:
         return await call(request, timeout=timeout_s, metadata=metadata)
-    with attempted(span, node, method) as own:
+    with attempted(span, node, call_name(request)) as own:
         return await call(request, timeout=timeout_s, metadata=(*own.metadata, *metadata))
 
 

@@ -6,7 +6,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import bytes_of, check_texts, topic_name, whole_number
 from distlog.client.producing.partitioning import KnownPartitions
 from distlog.client.transport.attempts import Deadline, naming_transactions
-from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.nodes import attempt_of
 from distlog.client.transport.placement import forget_placement, placement_of, read_partition
 from distlog.client.transport.responses import record_of
 from distlog.client.transport.routing import Routing
@@ -77,7 +77,7 @@ class KeyRead:
         request.topic = self._topic
         request.key = self._key
         request.consistency = self._consistency
-        attempt = feature_attempt("ConsumeKey", request, stub="log")
+        attempt = attempt_of(lambda node: node.log.ConsumeKey, request)
         while True:
             if routing.shards.by_number:
                 # The shard of a wrong partition may be down.
@@ -89,10 +89,9 @@ class KeyRead:
             request.partition = partition
             try:
                 with naming_transactions(routing.names_text):
-                    page: log_pb2.ConsumeKeyResponse = await read_partition(
+                    return await read_partition(
                         routing, self._topic, partition, attempt, deadline, self._prefer
                     )
-                return page
             except PartitionCountChanged as error:
                 self._partitions.learn(self._topic, error.partition_count)
                 forget_placement(routing, self._topic, error)

@@ -87,7 +87,7 @@ async def test_bad_requests_change_nothing(shards):
             with pytest.raises(InvalidRequest, match=words):
                 await client.drain_shard(number, to=to)
         with pytest.raises(InvalidRequest, match="target"):
-            await client._moves().start(log_pb2.WantedMove(topics=["t"]))
+            await client._start_move(log_pb2.WantedMove(topics=["t"]))
         with pytest.raises(InvalidRequest, match="no shard"):
             await moves.undo_drain(client, parsed("shard drain 7 --undo"))
         with pytest.raises(InvalidRequest, match="latest move"):

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from distlog.api.shards import knows_shards
-from distlog.client.admin import all_servers, at_shard, list_available, routing_of
+from distlog.client.admin import all_servers, at_shard, routing_of
+from distlog.client.topic_admin import list_available
 from distlog.errors import InvalidRequest, PartitionNotFound, ShardUnavailable, TopicNotFound
 from distlog.server.grpc.admin.topic_descriptions import TopicDescriptions
 from tests.simulation.shards.python_clients import any_client, client_at, spread, values_in

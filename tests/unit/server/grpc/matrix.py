@@ -12,7 +12,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import DETAILS_KEY, error_from_message, error_from_status
-from distlog.client.users import user_request
+from distlog.client.access_admin import user_request
 from distlog.errors import NotAuthorized
 from distlog.records.block import Block
 from distlog.security.policy import Permission, Policy, RoleMembership
