@@ -3,7 +3,7 @@
     machine                 applies entries: the only writer of topic logs
     commands                the table of all commands, and the codec of entries
       entry                 the headers of entries and commands
-      levels                the cluster levels
+      fields                texts and bytes with a prefix of their size
       kinds/                the commands by subject, with their codecs, levels, checks and effects
       transaction_commands  the commands that the table of transactions takes
       results               the outcomes of commands
@@ -33,5 +33,5 @@ Invariants
   no clock, no random number and no local setting.
 - Logs hold committed records only, so a change of leader never shortens a log.
 
-Any change to the effect of an entry requires a new cluster level (levels.py).
+Any change to the effect of an entry requires a new cluster level (base/levels.py).
 """

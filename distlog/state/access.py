@@ -14,7 +14,7 @@ from distlog.errors import DistlogError, EntryUnknown, InvalidRequest, UserNotFo
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import Denial, Permission, RoleMembership, Rule
 from distlog.security.users import USER_COUNT_MAX, StoredUser, problem_of_user
-from distlog.state.groups.stored import BYTES_SIZE, FieldReader, encode_text
+from distlog.state.fields import BYTES_SIZE, FieldReader, encode_text
 
 RULE_COUNT = struct.Struct("<I")
 KIND = struct.Struct("<B")

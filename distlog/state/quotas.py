@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from distlog.errors import InvalidRequest
-from distlog.state.groups.stored import FieldReader, encode_text
+from distlog.state.fields import FieldReader, encode_text
 
 QUOTA_COUNT_MAX = 1000
 NAME_LENGTH_MAX = 255

@@ -16,7 +16,7 @@ from functools import cache
 from typing import NamedTuple
 
 from distlog.errors import SchemaNotFound
-from distlog.state.groups.stored import BYTES_SIZE, FieldReader, encode_text
+from distlog.state.fields import BYTES_SIZE, FieldReader, encode_text
 from distlog.state.image import StableRows
 
 # The limits are low, because every checkpoint writes all rows.

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from distlog.state.entry import Command
-from distlog.state.groups.stored import CommittedOffset, FieldReader, encode_text
+from distlog.state.fields import FieldReader, encode_text
+from distlog.state.groups.stored import CommittedOffset
 
 # Kafka's value for a producer id or an epoch that is absent.
 NONE = -1

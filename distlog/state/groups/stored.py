@@ -35,6 +35,7 @@ from distlog.errors import (
     Overloaded,
     causes,
 )
+from distlog.state.fields import BYTES_SIZE, TEXT_SIZE, FieldReader, encode_text
 from distlog.state.groups.consumer_protocol import PROTOCOL_TYPE, decode_subscription
 from distlog.state.groups.epochs import PROTOCOLS, allows_commit, epoch_in
 from distlog.state.groups.limits import STORED, StoredLimits
@@ -59,8 +60,6 @@ MAKE_ROOM = (
     "delete`"
 )
 
-TEXT_SIZE = struct.Struct("<H")
-BYTES_SIZE = struct.Struct("<I")
 # generation, member_count; then name, protocol type, protocol, leader
 GROUP_HEAD = struct.Struct("<II")
 # session timeout, rebalance timeout; then id, instance id, client id, host as texts, subscription
@@ -176,76 +175,34 @@ def encode_offset(offset: CommittedOffset) -> bytes:
     return head + encode_text(offset.metadata)
 
 
-def encode_text(text: str) -> bytes:
-    data = text.encode()
-    return TEXT_SIZE.pack(len(data)) + data
+def read_group(fields: FieldReader) -> StoredGroup:
+    generation, member_count = fields.unpack(GROUP_HEAD)
+    name = fields.text()
+    protocol_type = fields.text()
+    protocol = fields.text()
+    leader_id = fields.text()
+    members = tuple([_read_member(fields) for _ in range(member_count)])
+    return StoredGroup(name, generation, protocol_type, protocol, leader_id, members)
 
 
-class FieldReader:
-    """Reads one field after the other.  Raises struct.error or ValueError for invalid data."""
+def _read_member(fields: FieldReader) -> StoredMember:
+    session_ms, rebalance_ms = fields.unpack(MEMBER_HEAD)
+    # The arguments are in the order of the bytes.
+    return StoredMember(
+        member_id=fields.text(),
+        instance_id=fields.text(),
+        client_id=fields.text(),
+        client_host=fields.text(),
+        session_ms=session_ms,
+        rebalance_ms=rebalance_ms,
+        subscription=fields.data(),
+        assignment=fields.data(),
+    )
 
-    def __init__(self, data: bytes, position: int = 0) -> None:
-        self._data = data
-        self._position = position
 
-    def unpack(self, layout: struct.Struct) -> tuple[int, ...]:
-        found = layout.unpack_from(self._data, self._position)
-        self._position += layout.size
-        return found
-
-    def text(self) -> str:
-        (size,) = TEXT_SIZE.unpack_from(self._data, self._position)
-        self._position += TEXT_SIZE.size
-        return self._take(size).decode() if size else ""
-
-    def data(self) -> bytes:
-        return self._take(self.unpack(BYTES_SIZE)[0])
-
-    def rest(self) -> bytes:
-        return self._take(len(self._data) - self._position)
-
-    def group(self) -> StoredGroup:
-        generation, member_count = self.unpack(GROUP_HEAD)
-        name = self.text()
-        protocol_type = self.text()
-        protocol = self.text()
-        leader_id = self.text()
-        members = tuple([self._member() for _ in range(member_count)])
-        return StoredGroup(name, generation, protocol_type, protocol, leader_id, members)
-
-    def _member(self) -> StoredMember:
-        session_ms, rebalance_ms = self.unpack(MEMBER_HEAD)
-        # The arguments are in the order of the bytes.
-        return StoredMember(
-            member_id=self.text(),
-            instance_id=self.text(),
-            client_id=self.text(),
-            client_host=self.text(),
-            session_ms=session_ms,
-            rebalance_ms=rebalance_ms,
-            subscription=self.data(),
-            assignment=self.data(),
-        )
-
-    def offset(self) -> CommittedOffset:
-        topic_id, offset, partition, leader_epoch = self.unpack(OFFSET_HEAD)
-        return CommittedOffset(topic_id, partition, offset, leader_epoch, self.text())
-
-    @property
-    def is_at_end(self) -> bool:
-        return self._position == len(self._data)
-
-    def finish(self) -> None:
-        if not self.is_at_end:
-            raise ValueError("bytes after its end")
-
-    def _take(self, size: int) -> bytes:
-        end = self._position + size
-        if end > len(self._data):
-            raise ValueError("it ends too early")
-        taken = self._data[self._position : end]
-        self._position = end
-        return taken
+def read_offset(fields: FieldReader) -> CommittedOffset:
+    topic_id, offset, partition, leader_epoch = fields.unpack(OFFSET_HEAD)
+    return CommittedOffset(topic_id, partition, offset, leader_epoch, fields.text())
 
 
 # --- The table -----------------------------------------------------------------------------------
@@ -356,7 +313,7 @@ class GroupTable:
         for row in group_rows:
             fields = FieldReader(row)
             (changed_ms,) = fields.unpack(TIME)
-            stored = fields.group()
+            stored = read_group(fields)
             fields.finish()
             self._groups[stored.name] = _AppliedGroup(stored, stored.member_ids, row, changed_ms)
             self.rows_size += len(row)
@@ -366,7 +323,7 @@ class GroupTable:
             group = self._groups.get(fields.text())
             if group is None:
                 raise ValueError("an offset without a group")
-            offset = fields.offset()
+            offset = read_offset(fields)
             fields.finish()
             group.offsets.setdefault(offset.topic_id, {})[offset.partition] = row
             group.used_ms = max(group.used_ms, committed_ms)
@@ -963,4 +920,4 @@ def _grows(row: bytes | None, offset: CommittedOffset) -> bool:
 
 def _offset_in(row: bytes) -> CommittedOffset:
     (name_size,) = TEXT_SIZE.unpack_from(row, TIME.size)
-    return FieldReader(row, TIME.size + TEXT_SIZE.size + name_size).offset()
+    return read_offset(FieldReader(row, TIME.size + TEXT_SIZE.size + name_size))

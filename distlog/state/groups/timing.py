@@ -9,8 +9,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from distlog.errors import DistlogError, InvalidRequest
+from distlog.state.fields import FieldReader, encode_text
 from distlog.state.groups.limits import STORED
-from distlog.state.groups.stored import FieldReader, encode_text, is_group_name
+from distlog.state.groups.stored import is_group_name
 
 # session timeout, heartbeat interval; then the name of the group
 TIMING = struct.Struct("<ii")

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 import msgspec
 
-from distlog.state.groups.stored import encode_text
+from distlog.state.fields import encode_text
 from distlog.state.image import Role
 from distlog.state.kafka_producers import is_kafka_row
 from distlog.state.producers import is_window_row, row_size

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from distlog.state.groups.stored import FieldReader, encode_text
+from distlog.state.fields import FieldReader, encode_text
 from distlog.state.queues.rows import Row, Rows, Status, Usage
 from distlog.state.shards.records import Count, TopicStart
 from distlog.state.shards.table import decode_stored

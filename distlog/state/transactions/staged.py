@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from distlog.errors import DistlogError, Overloaded
-from distlog.state.groups.stored import CommittedOffset, FieldReader, encode_offset, encode_text
+from distlog.state.fields import FieldReader, encode_text
+from distlog.state.groups.stored import CommittedOffset, encode_offset, read_offset
 from distlog.state.transactions.limits import TransactionLimits
 
 # Topic id and partition number.
@@ -43,7 +44,7 @@ class StagedOffsets:
         """
         for row in rows:
             fields = FieldReader(row)
-            self.stage(fields.text(), fields.text(), [fields.offset()])
+            self.stage(fields.text(), fields.text(), [read_offset(fields)])
             fields.finish()
 
     def capture(self) -> list[bytes]:

@@ -12,7 +12,8 @@ import pytest
 from distlog.errors import InvalidRequest
 from distlog.state import tables
 from distlog.state.commands import CommitOffsets, ConfigureGroup, SetOffsetLifetime, StoreGroup
-from distlog.state.groups.stored import CommittedOffset, FieldReader, StoredGroup
+from distlog.state.fields import FieldReader
+from distlog.state.groups.stored import CommittedOffset, StoredGroup
 from distlog.state.groups.timing import KEEP, GroupTiming
 from distlog.state.moves import handover
 from distlog.state.queues.table import POSITION_HEAD
