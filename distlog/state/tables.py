@@ -16,8 +16,6 @@ from distlog.base.levels import (
     DORMANT_WINDOWS_LEVEL,
     FIRST_LEVEL,
     GAPS_LEVEL,
-    GROUP_LIFETIME_LEVEL,
-    KEPT_OFFSETS_LEVEL,
     ORPHANS_LEVEL,
 )
 from distlog.base.listeners import Listeners
@@ -30,6 +28,7 @@ from distlog.state.access import UserTable
 from distlog.state.archive import encode_archives
 from distlog.state.clock_steps import ClockStepTable
 from distlog.state.gaps import GapTable
+from distlog.state.groups.old_eviction import eviction_at
 from distlog.state.groups.stored import GroupTable
 from distlog.state.groups.timing import TimingTable
 from distlog.state.ids import LOCAL_ID, PARTITION_ID_SHIFT
@@ -89,6 +88,7 @@ class State:
         self.producers = producers
         self.kafka_producers = kafka_producers
         self.groups = GroupTable()
+        self.groups.eviction = eviction_at(FIRST_LEVEL)
         self.group_timings = TimingTable()
         self.queues = QueueTable()
         self.schemas = SchemaTable()
@@ -239,8 +239,7 @@ class State:
 
     def set_level(self, level: int) -> None:
         self.level = level
-        self.groups.is_legacy = level < GROUP_LIFETIME_LEVEL
-        self.groups.keeps_offsets = level >= KEPT_OFFSETS_LEVEL
+        self.groups.eviction = eviction_at(level)
         self.kafka_producers.keeps_idle = level >= DORMANT_WINDOWS_LEVEL
         self.level_raised.notify()
 

@@ -1,6 +1,7 @@
 """Consumer groups: which member reads which partitions of a topic, and up to which offset.
 
     stored.py              replicated: the finished rebalances and committed offsets of all groups
+    old_eviction.py        replicated: how older cluster levels make room in that table
     mirror_marks.py        replicated: whether `distlog mirror` may lower a group's offsets
     timing.py              replicated: the session timeouts and heartbeat intervals of groups
     classic.py             a group with Kafka's classic protocol: one member assigns the partitions

@@ -12,7 +12,8 @@ set a lifetime.
 A table is *full* at 90 % of any of its limits.  It then evicts the unused groups, and the abandoned
 ones, the oldest first.  If that makes no room, it admits no group without members and offsets.  The
 last 10 % are for the admitted groups: a Kafka consumer that can join but cannot commit would skip
-records after each restart.
+records after each restart.  `EvictAbandoned` has these rules, and old_eviction.py those of
+earlier cluster levels.
 """
 
 import heapq
@@ -21,8 +22,8 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from itertools import chain, islice
-from typing import NamedTuple
+from itertools import chain
+from typing import NamedTuple, Protocol
 
 from distlog.base.listeners import Listeners
 from distlog.errors import (
@@ -50,8 +51,6 @@ NAME_SIZE_MAX = 255
 OUTSIDE = -1
 # Kafka's number for the start of a partition.
 EARLIEST = -2
-# How many groups each command checks for their age, below cluster level 4.
-EXPIRED_AT_ONCE_COUNT = 16
 PLACEHOLDER_ID = "lost-history"
 # The protocol name of distlog's own groups.  Kafka's clients put their assignor in this field.
 PROTOCOL = "distlog"
@@ -208,16 +207,24 @@ def read_offset(fields: FieldReader) -> CommittedOffset:
 # --- The table -----------------------------------------------------------------------------------
 
 
-class _Usage(NamedTuple):
+class Usage(NamedTuple):
     """What the limits of the table count."""
 
     group_count: int
     offset_count: int
     rows_size: int
 
+    def fill(self, limits: StoredLimits) -> float:
+        """Return the used share of the nearest limit."""
+        return max(
+            self.group_count / limits.group_count_max,
+            self.offset_count / limits.offset_count_max,
+            self.rows_size / limits.rows_size_max,
+        )
+
 
 @dataclass(slots=True, eq=False)
-class _AppliedGroup:
+class AppliedGroup:
     """The applied state of one group."""
 
     stored: StoredGroup
@@ -275,20 +282,16 @@ class GroupTable:
     """All groups in the order of their last use, the oldest first."""
 
     def __init__(self, limits: StoredLimits = STORED) -> None:
-        self._limits = limits
+        self.limits = limits
         # Invariant: a group without members is not older than the group before it.
-        self._groups: dict[str, _AppliedGroup] = {}
+        self.by_name: dict[str, AppliedGroup] = {}
         # Number of committed offsets, and size of all rows.
         self.offset_count = 0
         self.rows_size = 0
         # How long an idle group keeps its offsets; 0: for ever; None: nobody has set a lifetime.
         self.lifetime_ms: int | None = None
-        # True below cluster level 4.  The rules of 0.2.0 then apply: a full table refuses new
-        # groups and offsets, and each command expires some groups.
-        self.is_legacy = True
-        # False below cluster level 11.  A table is then full only beyond a limit, and evicts any
-        # idle group.
-        self.keeps_offsets = False
+        # `State` replaces it by the policy of the cluster level.
+        self.eviction: Eviction = EvictAbandoned()
         # Called for each group that expires or is evicted.
         self.deleted: Listeners[[DeletedGroup]] = Listeners()
         # Called with the name of a group after `remove_members`.
@@ -315,12 +318,12 @@ class GroupTable:
             (changed_ms,) = fields.unpack(TIME)
             stored = read_group(fields)
             fields.finish()
-            self._groups[stored.name] = _AppliedGroup(stored, stored.member_ids, row, changed_ms)
+            self.by_name[stored.name] = AppliedGroup(stored, stored.member_ids, row, changed_ms)
             self.rows_size += len(row)
         for row in offset_rows:
             fields = FieldReader(row)
             (committed_ms,) = fields.unpack(TIME)
-            group = self._groups.get(fields.text())
+            group = self.by_name.get(fields.text())
             if group is None:
                 raise ValueError("an offset without a group")
             offset = read_offset(fields)
@@ -330,12 +333,12 @@ class GroupTable:
             group.offset_count += 1
             self.offset_count += 1
             self.rows_size += len(row)
-        for group in self._groups.values():
+        for group in self.by_name.values():
             self._count_idle(group, 1)
 
     def capture(self) -> tuple[list[bytes], list[bytes]]:
         """Return the present rows of the groups and of their offsets."""
-        groups = self._groups.values()
+        groups = self.by_name.values()
         partitions = chain.from_iterable(group.offsets.values() for group in groups)
         rows = chain.from_iterable(found.values() for found in partitions)
         return [group.row for group in groups], list(rows)
@@ -353,7 +356,7 @@ class GroupTable:
         for row in rows:
             fields = FieldReader(row)
             mark = MirrorMark(*fields.unpack(MARK))
-            group = self._groups.get(fields.text())
+            group = self.by_name.get(fields.text())
             fields.finish()
             if group is None:
                 raise ValueError("a mark without a group")
@@ -363,46 +366,46 @@ class GroupTable:
         """Return a row for each group that has a mirror's mark."""
         return [
             MARK.pack(group.mirror_mark) + encode_text(name)
-            for name, group in self._groups.items()
+            for name, group in self.by_name.items()
             if group.mirror_mark
         ]
 
     def __len__(self) -> int:
-        return len(self._groups)
+        return len(self.by_name)
 
     @property
     def fill(self) -> float:
         """The used share of the nearest limit.  Unused groups do not count."""
-        return self._fill_of(self._usage_without_unused())
+        return self.usage_without_unused.fill(self.limits)
 
     def names(self) -> list[str]:
         """Return the names of all groups in the order of their last use, the oldest first."""
-        return list(self._groups)
+        return list(self.by_name)
 
     def find(self, name: str) -> StoredGroup | None:
         """Return the last complete rebalance of a group; None if there is no such group."""
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         return None if found is None else found.stored
 
     def offsets_of(self, name: str) -> Iterator[CommittedOffset]:
         """Yield the committed offsets of a group; none if there is no such group."""
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         if found is not None:
             for partitions in found.offsets.values():
                 yield from map(_offset_in, partitions.values())
 
     def offset_of(self, name: str, topic_id: int, partition: int) -> CommittedOffset | None:
         """Return the committed offset of a group for one partition."""
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
         return None if row is None else _offset_in(row)
 
     def has_offsets(self, name: str) -> bool:
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         return found is not None and found.offset_count > 0
 
     def mirror_mark(self, name: str) -> MirrorMark:
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         return MirrorMark.NONE if found is None else found.mirror_mark
 
     def readers(self, topic_ids: dict[str, int]) -> Iterator[tuple[str, int]]:
@@ -415,7 +418,7 @@ class GroupTable:
         """
         ids = set(topic_ids.values())
         names = set(topic_ids)
-        for name, group in self._groups.items():
+        for name, group in self.by_name.items():
             for topic_id in ids.intersection(group.offsets):
                 yield name, topic_id
             if group.member_ids:
@@ -427,12 +430,12 @@ class GroupTable:
 
         Any offset would tell its members that the group has found its start in all partitions.
         """
-        group = self._groups[name]
+        group = self.by_name[name]
         return group.stored.protocol == PROTOCOL and topic_id not in group.offsets
 
     def used_ms(self, name: str) -> int:
         """Return when a group last committed or changed its members; 0 if it is unknown."""
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         return 0 if found is None else found.used_ms
 
     def advanced_ms(self, name: str, topic_id: int, partition: int) -> int | None:
@@ -440,7 +443,7 @@ class GroupTable:
 
         After a restart, this is the time of the last commit that the checkpoint has.
         """
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
         if found is None or row is None:
             return None
@@ -448,85 +451,70 @@ class GroupTable:
 
     def expired(self, now_ms: int) -> Iterator[str]:
         """Yield the names of the groups whose lifetime is over at this time."""
-        for name, group in self._groups.items():
+        for name, group in self.by_name.items():
             if self._is_expired(group, now_ms, self.lifetime_ms or 0):
                 yield name
 
-    def _is_expired(self, group: _AppliedGroup, now_ms: int, offset_lifetime_ms: int) -> bool:
-        lifetime_ms = offset_lifetime_ms if group.offset_count else self._limits.unused_lifetime_ms
+    def _is_expired(self, group: AppliedGroup, now_ms: int, offset_lifetime_ms: int) -> bool:
+        lifetime_ms = offset_lifetime_ms if group.offset_count else self.limits.unused_lifetime_ms
         return not group.member_ids and 0 < lifetime_ms < now_ms - group.used_ms
 
     # --- Room ------------------------------------------------------------------------------------
 
-    def _fill_of(self, usage: _Usage) -> float:
-        limits = self._limits
-        return max(
-            usage.group_count / limits.group_count_max,
-            usage.offset_count / limits.offset_count_max,
-            usage.rows_size / limits.rows_size_max,
-        )
+    @property
+    def usage(self) -> Usage:
+        return Usage(len(self.by_name), self.offset_count, self.rows_size)
 
-    def _usage_without_unused(self) -> _Usage:
-        group_count = len(self._groups) - self._unused_count
-        return _Usage(group_count, self.offset_count, self.rows_size - self._unused_size)
+    @property
+    def usage_without_unused(self) -> Usage:
+        group_count = len(self.by_name) - self._unused_count
+        return Usage(group_count, self.offset_count, self.rows_size - self._unused_size)
 
-    def _usages(self, now_ms: int, spared: _AppliedGroup | None = None) -> Iterator[_Usage]:
-        """Yield the usage after the eviction of the unused groups, and then of each further one."""
-        if self.is_legacy:
-            yield _Usage(len(self._groups), self.offset_count, self.rows_size)
-            return
-        usage = self._usage_without_unused()
-        yield usage
-        for group in self._groups.values():
-            if group.member_ids or not group.offset_count or group is spared:
-                continue
-            if not self._may_lose_offsets(group.used_ms, now_ms):
-                # All further idle groups are younger.
-                return
-            usage = _Usage(
-                usage.group_count - 1,
-                usage.offset_count - group.offset_count,
-                usage.rows_size - (group.size if self.keeps_offsets else 0),
-            )
-            yield usage
+    @property
+    def free_offset_count(self) -> int:
+        """How many further offsets fit without eviction."""
+        return self.limits.offset_count_max - self.offset_count
 
-    def _may_lose_offsets(self, used_ms: int, now_ms: int) -> bool:
-        return not self.keeps_offsets or now_ms - used_ms > self._limits.abandoned_ms
+    def usages(self, now_ms: int, spared: AppliedGroup | None = None) -> Iterator[Usage]:
+        """As `Eviction.usages`."""
+        return self.eviction.usages(self, now_ms, spared)
 
-    def _needs_room(self, *, at_cost_of_offsets: bool) -> bool:
-        limits = self._limits
-        usage = _Usage(len(self._groups), self.offset_count, self.rows_size)
-        if self.keeps_offsets:
-            return self._fill_of(usage) > limits.full_share
-        if at_cost_of_offsets:
-            usage = usage._replace(rows_size=0)
-        return self._fill_of(usage) > 1
+    def idle_with_offsets(self, spared: AppliedGroup | None) -> Iterator[AppliedGroup]:
+        """Yield the idle groups that have offsets, the oldest first."""
+        for group in self.by_name.values():
+            if group.offset_count and not group.member_ids and group is not spared:
+                yield group
+
+    def fits(self, offset_count: int, now_ms: int, spared: AppliedGroup | None = None) -> bool:
+        """Tell whether so many further offsets are within the limit, if need be after eviction."""
+        count_max = self.limits.offset_count_max - offset_count
+        return any(each.offset_count <= count_max for each in self.usages(now_ms, spared))
+
+    def is_too_large(self, now_ms: int, spared: AppliedGroup | None = None) -> bool:
+        """Tell whether the rows exceed their size limit, even after eviction."""
+        size_max = self.limits.rows_size_max
+        if self.rows_size <= size_max:
+            return False
+        return all(each.rows_size > size_max for each in self.usages(now_ms, spared))
 
     # --- Check -----------------------------------------------------------------------------------
 
     def check_admission(self, name: str, now_ms: int) -> DistlogError | None:
         """Return why a group can neither get members nor commit, or None."""
-        found = self._groups.get(name)
-        if not self.keeps_offsets or (found and (found.member_ids or found.offset_count)):
+        found = self.by_name.get(name)
+        if found and (found.member_ids or found.offset_count):
             return None
-        limits = self._limits
-        if any(self._fill_of(each) < limits.full_share for each in self._usages(now_ms)):
-            return None
-        problem = (
-            f"the cluster takes no new consumer group, because its {len(self)} groups and their "
-            f"{self.offset_count} offsets fill {self.fill:.0%} of their table: {MAKE_ROOM}"
-        )
-        return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
+        return self.eviction.check_admission(self, now_ms)
 
     def check_store(self, group: StoredGroup, now_ms: int) -> DistlogError | None:
         """Return why a rebalance cannot be stored, or None."""
-        found = self._groups.get(group.name)
+        found = self.by_name.get(group.name)
         if (found is None or group.members) and (refused := self._check_group(group.name, now_ms)):
             return refused
         if found is not None and group.generation < found.stored.generation:
             return GroupGenerationOld(group.name, group.generation, found.stored.generation)
-        size_max = self._limits.rows_size_max
-        if group.members and self._is_too_large(now_ms, found):
+        size_max = self.limits.rows_size_max
+        if group.members and self.is_too_large(now_ms, found):
             old_size = 0 if found is None else len(found.row)
             if TIME.size + len(encode_group(group)) > old_size:
                 what = "the state of consumer groups in bytes (see `distlog group lifetime`)"
@@ -549,8 +537,8 @@ class GroupTable:
             is_transactional: Accept a commit from outside although the group has members, because
                 some clients never name the member in a transaction.
         """
-        limits = self._limits
-        found = self._groups.get(name)
+        limits = self.limits
+        found = self.by_name.get(name)
         if generation == OUTSIDE:
             if found is not None and found.member_ids and not is_transactional:
                 return GroupNotEmpty(name, len(found.member_ids))
@@ -568,10 +556,11 @@ class GroupTable:
         if any(len(offset.metadata.encode()) > limits.metadata_size_max for offset in offsets):
             problem = f"must have at most {limits.metadata_size_max} bytes per partition"
             return InvalidRequest("metadata", problem, cause=causes.OFFSET_METADATA_TOO_LARGE)
-        return None if self._has_room(found, offsets, now_ms) else self._too_many_offsets()
+        has_room = self.eviction.has_room(self, found, offsets, now_ms)
+        return None if has_room else self._too_many_offsets()
 
     def _too_many_offsets(self) -> InvalidRequest:
-        limits = self._limits
+        limits = self.limits
         problem = (
             f"the groups have committed {self.offset_count} offsets, but the limit is "
             f"{limits.offset_count_max} offsets and {limits.rows_size_max >> 20} MiB: {MAKE_ROOM}"
@@ -585,7 +574,7 @@ class GroupTable:
 
         Such a commit needs no room and no new level, and any member may send it.
         """
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         if found is None or member_id not in found.member_ids or found.stored.has_epochs:
             return False
         for topic_id, partition, offset, _, metadata in offsets:
@@ -593,46 +582,9 @@ class GroupTable:
                 return False
         return generation == found.stored.generation
 
-    def _has_room(
-        self, group: _AppliedGroup | None, offsets: Sequence[CommittedOffset], now_ms: int
-    ) -> bool:
-        """Tell whether a group can store these offsets, if need be by evicting other groups."""
-        known = {} if group is None else group.offsets
-        room = self._limits.offset_count_max - self.offset_count
-        if self._is_too_large(now_ms, group) or (self.is_legacy and len(offsets) > room):
-            for each in offsets:
-                old_row = known.get(each.topic_id, {}).get(each.partition)
-                if _grows(old_row, each):
-                    return False
-        if self.is_legacy or len(offsets) <= room:
-            return True
-        new_partitions = {
-            (each.topic_id, each.partition)
-            for each in offsets
-            if each.partition not in known.get(each.topic_id, ())
-        }
-        if self.keeps_offsets and not new_partitions:
-            # Transactions can take the table beyond its limit, because their commit cannot fail.
-            return True
-        return self._fits(len(new_partitions), now_ms, group)
-
-    def _fits(self, offset_count: int, now_ms: int, spared: _AppliedGroup | None = None) -> bool:
-        """Tell whether so many further offsets are within the limit, if need be after eviction."""
-        count_max = self._limits.offset_count_max - offset_count
-        return any(each.offset_count <= count_max for each in self._usages(now_ms, spared))
-
-    def _is_too_large(self, now_ms: int, spared: _AppliedGroup | None = None) -> bool:
-        """Tell whether the rows exceed their size limit, even after eviction."""
-        size_max = self._limits.rows_size_max
-        if self.rows_size <= size_max:
-            return False
-        return all(each.rows_size > size_max for each in self._usages(now_ms, spared))
-
     def check_added(self, offset_count: int, now_ms: int) -> DistlogError | None:
         """Return why `begin_partitions` cannot store so many offsets, or None."""
-        if not offset_count or (
-            self._fits(offset_count, now_ms) and not self._is_too_large(now_ms)
-        ):
+        if not offset_count or (self.fits(offset_count, now_ms) and not self.is_too_large(now_ms)):
             return None
         problem = (
             f"the topic's consumer groups need {offset_count} offsets for the new partitions, and "
@@ -642,13 +594,13 @@ class GroupTable:
 
     def check_lifetime(self, lifetime_ms: int) -> DistlogError | None:
         """Return why this cannot be the lifetime of offsets, or None."""
-        if lifetime_ms <= self._limits.lifetime_ms_max:
+        if lifetime_ms <= self.limits.lifetime_ms_max:
             return None
-        return InvalidRequest("lifetime_ms", f"must be at most {self._limits.lifetime_ms_max}")
+        return InvalidRequest("lifetime_ms", f"must be at most {self.limits.lifetime_ms_max}")
 
     def check_delete(self, name: str, partitions: Sequence[tuple[int, int]]) -> DistlogError | None:
         """Return why `forget` must not be called with these arguments, or None."""
-        found = self._groups.get(name)
+        found = self.by_name.get(name)
         if found is None:
             return GroupNotFound(name)
         if found.member_ids and not partitions:
@@ -656,7 +608,7 @@ class GroupTable:
         return None
 
     def _check_group(self, name: str, now_ms: int) -> DistlogError | None:
-        if name in self._groups:
+        if name in self.by_name:
             return self.check_admission(name, now_ms)
         if not is_group_name(name):
             return InvalidRequest(
@@ -664,27 +616,18 @@ class GroupTable:
                 f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters",
                 cause=causes.GROUP_NOT_STORABLE,
             )
-        if self.keeps_offsets:
-            return self.check_admission(name, now_ms)
-        if any(each.group_count < self._limits.group_count_max for each in self._usages(now_ms)):
-            return None
-        problem = (
-            f"a cluster can have at most {self._limits.group_count_max} consumer groups: "
-            f"{MAKE_ROOM}"
-        )
-        return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
+        return self.eviction.check_new_group(self, now_ms)
 
     # --- Changes, after `check_...` has returned None --------------------------------------------
 
     def store(self, group: StoredGroup, now_ms: int) -> None:
         """Store a complete rebalance at the replicated time `now_ms`."""
-        if self.is_legacy:
-            self._expire_some(now_ms)
+        self.eviction.before_change(self, now_ms, "")
         row = TIME.pack(now_ms) + encode_group(group)
-        found = self._groups.pop(group.name, None)
+        found = self.by_name.pop(group.name, None)
         self.rows_size += len(row)
         if found is None:
-            found = _AppliedGroup(group, group.member_ids, row, now_ms)
+            found = AppliedGroup(group, group.member_ids, row, now_ms)
         else:
             self._count_idle(found, -1)
             self.rows_size -= len(found.row)
@@ -717,11 +660,11 @@ class GroupTable:
 
     def commit(self, name: str, offsets: Sequence[CommittedOffset], now_ms: int) -> None:
         """Store offsets of a group, and create the group if necessary."""
-        if name not in self._groups:
+        if name not in self.by_name:
             self.store(StoredGroup(name), now_ms)
-        elif self.is_legacy:
-            self._expire_some(now_ms, but=name)
-        found = self._groups.pop(name)
+        else:
+            self.eviction.before_change(self, now_ms, name)
+        found = self.by_name.pop(name)
         self._count_idle(found, -1)
         found.leave_mirror()
         prefix = TIME.pack(now_ms) + encode_text(name)
@@ -743,7 +686,7 @@ class GroupTable:
 
     def set_mirror_mark(self, name: str, mark: MirrorMark) -> None:
         """Replace the mark that a `commit` has left."""
-        self._groups[name].mirror_mark = mark
+        self.by_name[name].mirror_mark = mark
 
     def begin_partitions(
         self, names: Iterable[str], topic_id: int, partitions: range, now_ms: int
@@ -751,7 +694,7 @@ class GroupTable:
         """Store offset 0 in a topic's new partitions for these groups.  That is no use of them."""
         starts = {each: encode_offset(CommittedOffset(topic_id, each, 0)) for each in partitions}
         for name in names:
-            group = self._groups[name]
+            group = self.by_name[name]
             self._count_idle(group, -1)
             prefix = TIME.pack(group.used_ms) + encode_text(name)
             rows = {partition: prefix + start for partition, start in starts.items()}
@@ -763,7 +706,7 @@ class GroupTable:
         self._make_room(now_ms)
 
     def _note_commit(
-        self, group: _AppliedGroup, new: CommittedOffset, old_row: bytes, prefix_size: int
+        self, group: AppliedGroup, new: CommittedOffset, old_row: bytes, prefix_size: int
     ) -> None:
         """Tell an advance from a repeat: Kafka's consumers commit even while they are stuck."""
         (committed_ms,) = TIME.unpack_from(old_row)
@@ -780,7 +723,7 @@ class GroupTable:
 
         Without partitions, delete the whole group.
         """
-        found = self._groups[name]
+        found = self.by_name[name]
         if not partitions:
             self._drop(found)
             return
@@ -796,19 +739,17 @@ class GroupTable:
 
     def topic_deleted(self, topic_id: int) -> None:
         """Delete all committed offsets for a topic."""
-        for group in self._groups.values():
+        for group in self.by_name.values():
             rows = group.offsets.pop(topic_id, None)
             if rows is not None:
                 self._offsets_removed(group, list(rows.values()))
 
     def set_lifetime(self, lifetime_ms: int) -> None:
-        """Set the lifetime of offsets.  Below cluster level 11, 45 days stand for no setting."""
-        is_default = not self.keeps_offsets and lifetime_ms == self._limits.abandoned_ms
-        self.lifetime_ms = None if is_default else lifetime_ms
+        self.lifetime_ms = self.eviction.stored_lifetime_ms(self.limits, lifetime_ms)
 
     def restart_lifetimes(self, now_ms: int) -> None:
         """Count the lifetime of all groups from this time, which may be after the last entry."""
-        for group in self._groups.values():
+        for group in self.by_name.values():
             self._count_idle(group, -1)
             group.used_ms = now_ms
             group.keep_time()
@@ -819,48 +760,33 @@ class GroupTable:
 
         Without a lifetime, only the leaders of older releases have named groups with offsets.
         """
-        lifetime_ms = self._limits.abandoned_ms if self.lifetime_ms is None else self.lifetime_ms
+        lifetime_ms = self.limits.abandoned_ms if self.lifetime_ms is None else self.lifetime_ms
         for name in names:
-            group = self._groups.get(name)
+            group = self.by_name.get(name)
             if group is not None and self._is_expired(group, now_ms, lifetime_ms):
-                self._delete(group, DeletionCause.EXPIRED, now_ms)
+                self.delete(group, DeletionCause.EXPIRED, now_ms)
 
-    def _expire_some(self, now_ms: int, but: str = "") -> None:
-        """Delete some of the groups that have been idle for too long, exactly as 0.2.0 does."""
-        for name in list(islice(self._groups, EXPIRED_AT_ONCE_COUNT)):
-            group = self._groups[name]
-            if now_ms - group.used_ms <= self._limits.legacy_lifetime_ms:
-                return
-            if group.member_ids or name == but:
-                # The group is in use, although it has committed nothing for long.
-                # Move it to the end.
-                self._groups[name] = self._groups.pop(name)
-            else:
-                self._delete(group, DeletionCause.EXPIRED, now_ms)
-
-    def _put_last(self, group: _AppliedGroup, now_ms: int) -> None:
+    def _put_last(self, group: AppliedGroup, now_ms: int) -> None:
         """Move a changed group to the end of the table, and evict others to meet the limits."""
         own_name = group.stored.name
         # After `restart_lifetimes` the row may be ahead, and a checkpoint would keep its time.
         group.used_ms = max(now_ms, *TIME.unpack_from(group.row))
-        self._groups[own_name] = group
+        self.by_name[own_name] = group
         self._make_room(now_ms, spared=group)
         self._count_idle(group, 1)
 
-    def _make_room(self, now_ms: int, spared: _AppliedGroup | None = None) -> None:
-        while self._ranks and not self.is_legacy:
+    def _make_room(self, now_ms: int, spared: AppliedGroup | None = None) -> None:
+        while self._ranks:
             rank = self._ranks[0]
             has_offsets, used_ms, name = rank
-            if not self._needs_room(at_cost_of_offsets=has_offsets):
-                break
-            if has_offsets and not self._may_lose_offsets(used_ms, now_ms):
+            if not self.eviction.evicts(self, has_offsets, now_ms - used_ms):
                 break
             heapq.heappop(self._ranks)
-            idle = self._groups.get(name)
+            idle = self.by_name.get(name)
             if idle and idle is not spared and not idle.member_ids and idle.rank == rank:
-                self._delete(idle, DeletionCause.EVICTED, now_ms)
+                self.delete(idle, DeletionCause.EVICTED, now_ms)
 
-    def _count_idle(self, group: _AppliedGroup, sign: int) -> None:
+    def _count_idle(self, group: AppliedGroup, sign: int) -> None:
         """Update the totals of unused groups, and the ranks, for one group.
 
         Call this with the sign -1 before the group changes, and with 1 afterwards.
@@ -873,11 +799,11 @@ class GroupTable:
         if sign < 0:
             return
         heapq.heappush(self._ranks, group.rank)
-        if len(self._ranks) > 2 * len(self._groups):
-            self._ranks = [each.rank for each in self._groups.values() if not each.member_ids]
+        if len(self._ranks) > 2 * len(self.by_name):
+            self._ranks = [each.rank for each in self.by_name.values() if not each.member_ids]
             heapq.heapify(self._ranks)
 
-    def _offsets_removed(self, group: _AppliedGroup, rows: Sequence[bytes]) -> None:
+    def _offsets_removed(self, group: AppliedGroup, rows: Sequence[bytes]) -> None:
         self._count_idle(group, -1)
         group.keep_time()
         for removed in map(_offset_in, rows if group.repeated_since_ms else ()):
@@ -887,19 +813,136 @@ class GroupTable:
         self.rows_size -= sum(map(len, rows))
         self._count_idle(group, 1)
 
-    def _delete(self, group: _AppliedGroup, cause: DeletionCause, now_ms: int) -> None:
+    def delete(self, group: AppliedGroup, cause: DeletionCause, now_ms: int) -> None:
         """Delete a group that nobody has asked to delete, and report it."""
         self._drop(group)
         cause = cause if group.offset_count else DeletionCause.UNUSED
         idle_ms = now_ms - group.used_ms
         self.deleted.notify(DeletedGroup(group.stored.name, cause, group.offset_count, idle_ms))
 
-    def _drop(self, group: _AppliedGroup) -> None:
-        del self._groups[group.stored.name]
+    def _drop(self, group: AppliedGroup) -> None:
+        del self.by_name[group.stored.name]
         self._count_idle(group, -1)
         self.offset_count -= group.offset_count
         self.rows_size -= group.size
         self.dropped.notify(group.stored.name)
+
+
+# --- Eviction ------------------------------------------------------------------------------------
+
+
+class Eviction(Protocol):
+    """A policy: when a table is full, which groups it then evicts, and what it refuses."""
+
+    def usages(
+        self, table: GroupTable, now_ms: int, spared: AppliedGroup | None, /
+    ) -> Iterator[Usage]:
+        """Yield the usage after the eviction of the unused groups, and then of each further one."""
+
+    def evicts(self, table: GroupTable, has_offsets: bool, idle_ms: int, /) -> bool:
+        """Tell whether the table must now evict its idle group with the lowest rank."""
+
+    def check_admission(self, table: GroupTable, now_ms: int, /) -> DistlogError | None:
+        """Return why a group without members and offsets can get neither, or None."""
+
+    def check_new_group(self, table: GroupTable, now_ms: int, /) -> DistlogError | None:
+        """Return why the table cannot take another group, or None."""
+
+    def has_room(
+        self,
+        table: GroupTable,
+        group: AppliedGroup | None,
+        offsets: Sequence[CommittedOffset],
+        now_ms: int,
+        /,
+    ) -> bool:
+        """Tell whether a group can store these offsets, if need be by evicting other groups."""
+
+    def before_change(self, table: GroupTable, now_ms: int, spared_name: str, /) -> None:
+        """Run before the table stores a rebalance or a commit."""
+
+    def stored_lifetime_ms(self, limits: StoredLimits, lifetime_ms: int, /) -> int | None:
+        """Return the value of `GroupTable.lifetime_ms` for the lifetime that a command sets."""
+
+
+class EvictAbandoned:
+    """The policy from cluster level 11 on.  The docstring of this file describes it."""
+
+    def usages(
+        self, table: GroupTable, now_ms: int, spared: AppliedGroup | None, /
+    ) -> Iterator[Usage]:
+        usage = table.usage_without_unused
+        yield usage
+        for group in table.idle_with_offsets(spared):
+            if now_ms - group.used_ms <= table.limits.abandoned_ms:
+                # All further idle groups are younger.
+                return
+            usage = Usage(
+                usage.group_count - 1,
+                usage.offset_count - group.offset_count,
+                usage.rows_size - group.size,
+            )
+            yield usage
+
+    def evicts(self, table: GroupTable, has_offsets: bool, idle_ms: int, /) -> bool:
+        limits = table.limits
+        if has_offsets and idle_ms <= limits.abandoned_ms:
+            return False
+        return table.usage.fill(limits) > limits.full_share
+
+    def check_admission(self, table: GroupTable, now_ms: int, /) -> DistlogError | None:
+        limits = table.limits
+        if any(usage.fill(limits) < limits.full_share for usage in table.usages(now_ms)):
+            return None
+        problem = (
+            f"the cluster takes no new consumer group, because its {len(table)} groups and their "
+            f"{table.offset_count} offsets fill {table.fill:.0%} of their table: {MAKE_ROOM}"
+        )
+        return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
+
+    def check_new_group(self, table: GroupTable, now_ms: int, /) -> DistlogError | None:
+        return self.check_admission(table, now_ms)
+
+    def has_room(
+        self,
+        table: GroupTable,
+        group: AppliedGroup | None,
+        offsets: Sequence[CommittedOffset],
+        now_ms: int,
+        /,
+    ) -> bool:
+        if table.is_too_large(now_ms, group) and needs_space(group, offsets):
+            return False
+        if len(offsets) <= table.free_offset_count:
+            return True
+        new_count = count_new(group, offsets)
+        # Transactions can take the table beyond its limit, because their commit cannot fail.
+        return not new_count or table.fits(new_count, now_ms, group)
+
+    def before_change(self, _table: GroupTable, _now_ms: int, _spared_name: str, /) -> None:
+        return None
+
+    def stored_lifetime_ms(self, _limits: StoredLimits, lifetime_ms: int, /) -> int | None:
+        return lifetime_ms
+
+
+def needs_space(group: AppliedGroup | None, offsets: Iterable[CommittedOffset]) -> bool:
+    """Tell whether any of these offsets is new to a group, or larger than its stored row."""
+    known = {} if group is None else group.offsets
+    return any(
+        _grows(known.get(offset.topic_id, {}).get(offset.partition), offset) for offset in offsets
+    )
+
+
+def count_new(group: AppliedGroup | None, offsets: Iterable[CommittedOffset]) -> int:
+    """Count the partitions of these offsets in which a group has no offset yet."""
+    known = {} if group is None else group.offsets
+    new_partitions = {
+        (offset.topic_id, offset.partition)
+        for offset in offsets
+        if offset.partition not in known.get(offset.topic_id, ())
+    }
+    return len(new_partitions)
 
 
 def is_group_name(name: str) -> bool:

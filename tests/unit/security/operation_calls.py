@@ -189,7 +189,6 @@ class Ports:
         for topic in set(node.topic_names) - {"default"}:
             await node.delete(topic)
         state.groups = GroupTable()
-        state.groups.is_legacy = False
         node.add_group(NAME)
         if exists:
             topic_id = await node.create(NAME, 2)

@@ -47,7 +47,7 @@ def test_new_partitions_are_no_use_of_a_group() -> None:
 
 def test_new_partitions_need_room_for_their_offsets() -> None:
     node = replica()
-    node.machine.groups._limits = StoredLimits(offset_count_max=10)
+    node.machine.groups.limits = StoredLimits(offset_count_max=10)
     node.apply(RaiseLevel(11), commit(7, name="old"), timestamp_ms=1000)
     node.apply(commit(7), timestamp_ms=40 * DAY_MS)
     assert refusal(node, AddPartitions(1, 6)) is InvalidRequest

@@ -8,7 +8,14 @@ import pytest
 from distlog.errors import InvalidRequest, Overloaded
 from distlog.state.commands import ExpireGroups, RaiseLevel, SetOffsetLifetime
 from distlog.state.groups.limits import DAY_MS, StoredLimits
-from distlog.state.groups.stored import CommittedOffset, DeletedGroup, GroupTable, StoredGroup
+from distlog.state.groups.old_eviction import EvictIdle
+from distlog.state.groups.stored import (
+    CommittedOffset,
+    DeletedGroup,
+    EvictAbandoned,
+    GroupTable,
+    StoredGroup,
+)
 from tests.unit.state.groups.commands import commit, group, member, refusal, replica
 
 
@@ -16,7 +23,7 @@ def table_of(**limits: int) -> tuple[GroupTable, list[DeletedGroup]]:
     """Return an empty table, and the list of the groups that it deletes."""
     table = GroupTable(StoredLimits(**limits))
     deleted = list[DeletedGroup]()
-    table.is_legacy = False
+    table.eviction = EvictIdle()
     table.deleted.append(deleted.append)
     return table, deleted
 
@@ -112,7 +119,7 @@ def test_a_restored_table_evicts_the_same_groups(number: int, *, keeps_offsets: 
         some = offsets(random.randrange(5))
         now_ms += random.randrange(2)
         for table in (steady, restored):
-            table.keeps_offsets = keeps_offsets
+            table.eviction = EvictAbandoned() if keeps_offsets else EvictIdle()
             stored = busy(name) if kind < 0.1 else StoredGroup(name, 1)
             if kind < 0.4:
                 if table.check_store(stored, now_ms) is None:
@@ -132,7 +139,6 @@ def test_a_restored_table_evicts_the_same_groups(number: int, *, keeps_offsets: 
         rows = restored.capture()
         restored = GroupTable(StoredLimits(**limits))
         restored.restore(*rows)
-        restored.is_legacy = False
     assert {each.cause for each in deleted} == {"unused", "evicted"}
     if keeps_offsets:
         assert all(each.idle_ms > 4 for each in deleted if each.offset_count)
@@ -146,7 +152,7 @@ LATER_MS = 45 * DAY_MS + 10
 def filled(offset_count: int = 1, metadata: str = "", **limits: int):
     """Return a table of level 11 with nine groups, which were last used at the times 1 to 9."""
     table, deleted = table_of(**limits)
-    table.keeps_offsets = True
+    table.eviction = EvictAbandoned()
     for number in range(1, 10):
         assert table.check_commit(f"g{number}", "", -1, offsets(offset_count), number) is None
         table.commit(f"g{number}", offsets(offset_count, metadata), number)
@@ -230,4 +236,5 @@ def test_checkpoint_tells_45_days_from_no_lifetime(level: int, stored: int | Non
     assert node.machine.groups.lifetime_ms == stored
     node.checkpoint()
     groups = node.after_kill().machine.groups
-    assert (groups.lifetime_ms, groups.keeps_offsets) == (stored, level == 11)
+    assert groups.lifetime_ms == stored
+    assert isinstance(groups.eviction, EvictAbandoned) == (level == 11)

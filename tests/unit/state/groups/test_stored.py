@@ -23,6 +23,7 @@ from distlog.state.commands import (
     RaiseLevel,
 )
 from distlog.state.groups.limits import StoredLimits
+from distlog.state.groups.old_eviction import EvictNone
 from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup
 from distlog.state.results import Done
 from distlog.storage.segment_files import SegmentLimits
@@ -110,6 +111,7 @@ def test_commit_for_deleted_topic_keeps_group_alive() -> None:
 
 def test_total_member_metadata_is_limited() -> None:
     table = GroupTable(StoredLimits(rows_size_max=100))
+    table.eviction = EvictNone()
     first = StoredGroup("workers", 1, "consumer", "range", "", (member("a"),))
     assert table.check_store(first, 10) is None
     table.store(first, 0)
@@ -138,6 +140,7 @@ def test_rebalance_cannot_create_a_group_with_an_invalid_name() -> None:
 
 def test_rebalance_cannot_create_a_group_beyond_the_limit() -> None:
     table = GroupTable(StoredLimits(group_count_max=1))
+    table.eviction = EvictNone()
     table.store(StoredGroup("workers", 1), 0)
     refused = table.check_store(StoredGroup("others", 1), 10)
     assert isinstance(refused, InvalidRequest)
@@ -147,6 +150,7 @@ def test_rebalance_cannot_create_a_group_beyond_the_limit() -> None:
 
 def test_every_limit_error_names_its_limit() -> None:
     table = GroupTable(StoredLimits(group_count_max=1, offset_count_max=2, metadata_size_max=3))
+    table.eviction = EvictNone()
     table.commit("workers", [CommittedOffset(1, 0, 5), CommittedOffset(1, 1, 5)], 0)
     for name, offset, words in (
         ("others", CommittedOffset(1, 0, 5), "at most 1 consumer groups"),
