@@ -5,13 +5,16 @@ Three nodes with fsync hold a million events of 100,000 keys; with --full ten ti
 calls: the leader's CPU time for one plain gRPC call, beside that of a call without a key index.
     Some keys were written one event at a time, and lie in sealed segments.  The others were written
     in blocks of 500, each of which a read must check as a whole.
+    A Consume of a stored record needs no read index, so its equal is a local read by key.  A
+    linearizable one adds a round of Raft, which concurrent readers share.
 
 restart: all nodes start again.  The time until they answer any read, and until they answer by key
-    in every partition; and the memory of the index.
+    in every partition; the slowest plain write meanwhile; and the memory of the index.
 
 writers: 16 writers in one Python process each extend a key of their own, with a condition.
-    JetStream has three replicas with `sync_interval: always`, which needs NATS 2.10, and holds the
-    same events.  It is left out if it is not installed.
+    JetStream has three replicas with `sync_interval: always`, which needs NATS 2.10.  It holds a
+    million events of the same keys, also with --full: loading all would take minutes.  It is left
+    out if it is not installed.
 """
 
 import asyncio
@@ -22,7 +25,7 @@ import urllib.request
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache, partial
-from itertools import batched, count
+from itertools import batched, count, zip_longest
 from random import Random
 from typing import Any
 
@@ -36,7 +39,6 @@ from benchmarks.harness.program import Bench, in_turns, run
 from benchmarks.queues.systems import JetStream, nats_cluster
 from distlog import Client, partition_of_key
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.errors import NoLeader
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.partitions import partitions_of_keys
 
@@ -45,6 +47,9 @@ PARTITION_COUNT = 16
 EVENT_COUNT = 10
 BLOCK_COUNT = 500
 WRITER_COUNT = 16
+READER_COUNT = 16
+WRITE_PAUSE_S = 0.1
+JETSTREAM_COUNT_MAX = 1_000_000
 VALUE = b'{"type":"Deposited","amount":100,"currency":"EUR","by":"teller-17"}'
 # A write takes a key and its last offset, and returns the new one.
 type Write = Callable[[bytes, int], Awaitable[int]]
@@ -87,16 +92,20 @@ class Events:
         homes = partitions_of_keys(self.keys, PARTITION_COUNT)
         for key, partition in zip(self.keys, homes, strict=True):
             shares[partition].append(key)
-        requests = [
-            log_pb2.ProduceBatchRequest(topic=TOPIC, partition=partition, block=block_of(keys))
+        appends = [
+            [
+                log_pb2.ProduceBatchRequest(topic=TOPIC, partition=partition, block=block_of(keys))
+                for keys in batched(share, BLOCK_COUNT, strict=False)
+            ]
             for partition, share in enumerate(shares)
-            for keys in batched(share, BLOCK_COUNT, strict=False)
         ]
-        # Neighbours go to different partitions, so that no entry joins their blocks.
-        Random(0).shuffle(requests)
-        for some in batched(requests * EVENT_COUNT, 8, strict=False):
-            for response in stub.ProduceBatch(iter(some)):
-                assert not response.HasField("error"), response.error.text
+        # Each entry has one block for each partition, so it joins none of them.
+        requests = [
+            log_pb2.TransactRequest(appends=[each for each in row if each is not None])
+            for row in zip_longest(*appends)
+        ]
+        for request in requests * EVENT_COUNT:
+            stub.Transact(request)
 
     @contextmanager
     def leader(self) -> Iterator[tuple[Any, int]]:
@@ -128,9 +137,13 @@ def calls(bench: Bench) -> list[Figure]:
         lasts = {key: read(key, latest_only=True)[0].offset for key in every_key}
 
         def consume(key: bytes) -> None:
-            stub.Consume(
-                log_pb2.ConsumeRequest(topic=TOPIC, partition=home(key), offset=lasts[key])
-            )
+            stub.Consume(consume_request(key))
+
+        def consume_request(key: bytes) -> log_pb2.ConsumeRequest:
+            return log_pb2.ConsumeRequest(topic=TOPIC, partition=home(key), offset=lasts[key])
+
+        def last_request(key: bytes) -> log_pb2.ConsumeKeyRequest:
+            return log_pb2.ConsumeKeyRequest(topic=TOPIC, key=key, latest_only=True)
 
         def produce(key: bytes) -> None:
             request = log_pb2.ProduceRequest(
@@ -151,25 +164,37 @@ def calls(bench: Bench) -> list[Figure]:
                 call(key)
             return 1e6 * (processor_s(pid) - began_s) / (2 * len(keys))
 
+        def concurrent_cost_us(method: Any, request_of: Callable[[bytes], object]) -> float:
+            requests = [request_of(key) for key in events.single_keys] * 4
+            began_s = processor_s(pid)
+            for some in batched(requests, READER_COUNT, strict=False):
+                for response in list(map(method.future, some)):
+                    response.result()
+            return 1e6 * (processor_s(pid) - began_s) / len(requests)
+
         last = partial(read, latest_only=True)
+        local = partial(last, consistency=log_pb2.CONSISTENCY_LOCAL)
         loads = {
-            "Consume": (consume, events.single_keys),
-            "last": (last, events.single_keys),
-            "local": (partial(last, consistency=log_pb2.CONSISTENCY_LOCAL), events.single_keys),
-            "history": (read, events.single_keys),
-            "Consume in a block": (consume, bulk_keys),
-            "last in a block": (last, bulk_keys),
-            "history in blocks": (read, bulk_keys),
-            "Produce": (produce, written_keys),
-            "conditional": (produce_if, written_keys),
+            "Consume": partial(cost_us, consume, events.single_keys),
+            "local": partial(cost_us, local, events.single_keys),
+            "last": partial(cost_us, last, events.single_keys),
+            "16 of Consume": partial(concurrent_cost_us, stub.Consume, consume_request),
+            "16 of last": partial(concurrent_cost_us, stub.ConsumeKey, last_request),
+            "history": partial(cost_us, read, events.single_keys),
+            "Consume in a block": partial(cost_us, consume, bulk_keys),
+            "local in a block": partial(cost_us, local, bulk_keys),
+            "history in blocks": partial(cost_us, read, bulk_keys),
+            "Produce": partial(cost_us, produce, written_keys),
+            "conditional": partial(cost_us, produce_if, written_keys),
         }
-        found = in_turns(bench, {name: partial(cost_us, *load) for name, load in loads.items()})
+        found = in_turns(bench, loads)
     return [
         Figure(title, "µs", found[name], found[baseline], baseline, at_most=at_most)
         for title, name, baseline, at_most in (
-            ("last record, written singly", "last", "Consume", 1.2),
-            ("the same without a read index", "local", "Consume", 1.2),
-            ("last record, written in a block", "last in a block", "Consume in a block", 1.2),
+            ("last record, local", "local", "Consume", 1.2),
+            ("the same, written in a block", "local in a block", "Consume in a block", 1.2),
+            ("last record with a read index", "last", "Consume", None),
+            ("the same for 16 readers at once", "16 of last", "16 of Consume", None),
             ("history of ten single writes", "history", "Consume", 3),
             ("history of ten writes in blocks", "history in blocks", "Consume in a block", None),
             ("conditional append", "conditional", "Produce", 1.4),
@@ -182,43 +207,53 @@ def restart(bench: Bench) -> list[Figure]:
     cluster = events.cluster
     one_key_each = {home(key): key for key in events.keys[:1000]}.values()
 
-    async def times(client: Client, began_s: float) -> tuple[float, float]:
+    async def times(client: Client, began_s: float) -> tuple[float, float, float]:
         await cluster.settled(client)
         await client.read(TOPIC, 0, partition=0)
         serves_s = time.monotonic() - began_s
-        for key in one_key_each:
-            await until(partial(last_or_none, client, key), "an answer by key", timeout_s=600)
-        return serves_s, time.monotonic() - began_s
+        answers = asyncio.gather(
+            *(
+                until(partial(client.last_record, TOPIC, key), "an answer by key", timeout_s=600)
+                for key in one_key_each
+            )
+        )
+        slowest_s = await write_duration_s(client)
+        while not (await asyncio.wait([answers], timeout=WRITE_PAUSE_S))[0]:
+            slowest_s = max(slowest_s, await write_duration_s(client))
+        await answers
+        return serves_s, time.monotonic() - began_s, 1000 * slowest_s
 
     def measure() -> tuple[float, ...]:
         cluster.stop(*NAMES)
         began_s = time.monotonic()
         for name in NAMES:
             cluster.start(name)
-        serves_s, answers_s = cluster.call(partial(times, began_s=began_s))
-        while metric(cluster, "key_index_lag_records"):
+        durations = cluster.call(partial(times, began_s=began_s))
+        # Later sections need idle nodes.
+        while any(metric(cluster, name, "key_index_lag_records") for name in NAMES):
             time.sleep(0.3)
-        size = metric(cluster, "key_index_bytes") / (EVENT_COUNT * len(events.keys))
-        return serves_s, answers_s, cluster.processor_s()[NAMES[0]], size
+        size = metric(cluster, NAMES[0], "key_index_bytes") / (EVENT_COUNT * len(events.keys))
+        return *durations, cluster.processor_s()[NAMES[0]], size
 
-    serves, answers, used, sizes = zip(*(measure() for _ in range(min(bench.runs, 2))), strict=True)
+    found = [measure() for _ in range(bench.size(1, min(bench.runs, 2), 1))]
+    serves, answers, slowest, used, sizes = zip(*found, strict=True)
     return [
         Figure("restart until a read by offset", "s", serves),
         Figure("restart until reads by key in all partitions", "s", answers),
+        Figure("slowest plain write meanwhile", "ms", slowest),
         Figure("CPU time of a node until its index is built", "s", used),
         Figure("index for each record", "B", sizes, at_most=8.5),
     ]
 
 
-async def last_or_none(client: Client, key: bytes) -> object:
-    try:
-        return await client.last_record(TOPIC, key)
-    except NoLeader:
-        return None
+async def write_duration_s(client: Client) -> float:
+    began_s = time.monotonic()
+    await client.produce("plain", VALUE)
+    return time.monotonic() - began_s
 
 
-def metric(cluster: BenchCluster, name: str) -> float:
-    with urllib.request.urlopen(f"http://{cluster.address(NAMES[0], 'http')}/metrics") as page:
+def metric(cluster: BenchCluster, node: str, name: str) -> float:
+    with urllib.request.urlopen(f"http://{cluster.address(node, 'http')}/metrics") as page:
         found = re.search(rf"^distlog_{name} (\S+)", page.read().decode(), re.MULTILINE)
     assert found is not None
     return float(found[1])
@@ -291,11 +326,12 @@ async def load_jetstream(stream: JetStream, keys: Sequence[bytes]) -> None:
     context = connection.jetstream(timeout=60)
     await context.add_stream(name=TOPIC, subjects=["events.*"], num_replicas=3)
     subjects = [f"events.{key.decode()}" for key in keys]
-    for *others, last in batched(subjects * EVENT_COUNT, 2000, strict=False):
+    subjects *= min(EVENT_COUNT, JETSTREAM_COUNT_MAX // len(keys))
+    for *others, last in batched(subjects, 2000, strict=False):
         for subject in others:
             await connection.publish(subject, VALUE)
         await context.publish(last, VALUE)
-    assert (await context.stream_info(TOPIC)).state.messages == EVENT_COUNT * len(keys)
+    assert (await context.stream_info(TOPIC)).state.messages == len(subjects)
     await connection.close()
 
 
