@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from distlog.base.runtime import Worker
 from distlog.base.tasks import Tasks
-from distlog.cluster.keys.runs import KeyIndex, run_of_one, runs_of
+from distlog.cluster.keys.runs import ROW_SIZE, KeyIndex, run_of_one, runs_of
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.replica import Replica
@@ -197,9 +197,8 @@ class KeyIndexes:
         index = indexed.index
         is_next = index.end == offset and not indexed.turn.locked()
         if is_next and self.size < self._size_max and self.is_current(indexed):
-            run = run_of_one(key, offset)
-            index.add([run], run.end)
-            self.size += run.rows.nbytes
+            index.add([run_of_one(key, offset)], offset + 1)
+            self.size += ROW_SIZE
 
     async def _step(self, partition: Partition, index: KeyIndex) -> int:
         """Index some records, if any are missing.  Return the bytes of their rows."""

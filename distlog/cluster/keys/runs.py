@@ -4,19 +4,17 @@ A row has a key's hash in its upper half, and the distance from the run's first 
 An offset never gets another record, so no row becomes wrong.  It may only lead to a gap.
 """
 
-from __future__ import annotations
-
-from bisect import bisect_left, bisect_right
+from array import array
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from distlog.base.lazy_numpy import np
 from distlog.records.keys import key_hash, keyed_parts
 from distlog.storage.stored_batch import StoredBatch
 
-if TYPE_CHECKING:
-    import numpy.typing as npt
-
+ROW_TYPE = "Q"
+ROW_SIZE = 8
 DISTANCE_BITS = 32
 DISTANCE_MAX = (1 << DISTANCE_BITS) - 1
 # A run with fewer rows merges with every later one.
@@ -30,7 +28,7 @@ class Run(NamedTuple):
 
     first: int
     end: int
-    rows: npt.NDArray[np.uint64]
+    rows: array[int]
 
 
 def runs_of(batches: Sequence[StoredBatch], start: int) -> list[Run]:
@@ -58,13 +56,14 @@ def runs_of(batches: Sequence[StoredBatch], start: int) -> list[Run]:
 
 def run_of_one(key: bytes, offset: int) -> Run:
     """Return the row of one record."""
-    return Run(offset, offset + 1, np.array([key_hash(key) << DISTANCE_BITS], np.uint64))
+    return Run(offset, offset + 1, array(ROW_TYPE, [key_hash(key) << DISTANCE_BITS]))
 
 
 def _sorted_run(first: int, end: int, rows: list[int]) -> Run:
-    array = np.array(rows, np.uint64)
-    array.sort()
-    return Run(first, end, array)
+    packed = array(ROW_TYPE, rows)
+    if len(packed) > 1:
+        np.frombuffer(packed, np.uint64).sort()
+    return Run(first, end, packed)
 
 
 class KeyIndex:
@@ -83,7 +82,7 @@ class KeyIndex:
         """Add the rows of the offsets from `self.end` to `end`."""
         runs = list(self._runs)
         for run in added:
-            self.size += run.rows.nbytes
+            self.size += ROW_SIZE * len(run.rows)
             runs.append(run)
             while len(runs) > 1 and _should_merge(*runs[-2:]):
                 runs[-2:] = [_merged(*runs[-2:])]
@@ -95,7 +94,7 @@ class KeyIndex:
         self.end = max(self.end, start_offset)
         if self._runs and self._runs[0].end <= start_offset:
             self._runs = tuple(run for run in self._runs if run.end > start_offset)
-            self.size = sum(run.rows.nbytes for run in self._runs)
+            self.size = ROW_SIZE * sum(len(run.rows) for run in self._runs)
 
     def candidates(self, key: bytes, start: int, *, is_backward: bool = False) -> Iterator[int]:
         """Return the offsets from `start` on whose keys have the hash of `key`, in order.
@@ -108,9 +107,8 @@ class KeyIndex:
 
 def _search(runs: list[Run], lowest_row: int, start: int, direction: int) -> Iterator[int]:
     highest_row = lowest_row | DISTANCE_MAX
-    for first, _, array in runs[::direction]:
+    for first, _, rows in runs[::direction]:
         # For a single value, `bisect` is quicker than NumPy's search with its scalars.
-        rows = array.data
         left = bisect_left(rows, lowest_row | max(0, start - first))
         if left < len(rows) and rows[left] <= highest_row:
             for row in rows[left : bisect_right(rows, highest_row, left)][::direction]:
@@ -125,7 +123,15 @@ def _should_merge(earlier: Run, later: Run) -> bool:
 
 
 def _merged(earlier: Run, later: Run) -> Run:
-    rows = np.concatenate((earlier.rows, later.rows + (later.first - earlier.first)))
-    # The stable sort merges sorted parts in linear time.
-    rows.sort(kind="stable")
+    distance = later.first - earlier.first
+    if len(later.rows) == 1:
+        # NumPy would take a twentieth of a conditional write's time.
+        rows = earlier.rows[:]
+        insort(rows, later.rows[0] + distance)
+    else:
+        rows = earlier.rows + later.rows
+        view = np.frombuffer(rows, np.uint64)
+        view[len(earlier.rows) :] += distance
+        # The stable sort merges sorted parts in linear time.
+        view.sort(kind="stable")
     return Run(earlier.first, later.end, rows)
