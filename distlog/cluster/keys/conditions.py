@@ -7,6 +7,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from distlog.cluster.keys.indexes import IndexedPartition, KeyIndexes
@@ -55,14 +56,14 @@ class KeyConditions:
         self._indexes = indexes
         self._reads = reads
 
-    async def append(
+    async def propose(
         self,
         appends: Sequence[NewAppend],
         conditions: Sequence[KeyCondition],
         complete: Callable[[Atomic], Atomic],
         wait_s: float,
-    ) -> AtomicResult:
-        """Like `Writes.append_atomically`, but only if all conditions hold.
+    ) -> asyncio.Future[AtomicResult]:
+        """Like `Writes.propose_atomic`, but only if all conditions hold.
 
         Also raises KeyChanged, and the errors of `KeyReads`.
 
@@ -91,18 +92,22 @@ class KeyConditions:
             raise stale if isinstance(stale, DistlogError) else refusal
 
         # Nothing has yielded since `_require` last looked at the log.
-        result = await self._writes.append_atomically(appends, completed)
-        if not result.duplicate:
-            self._index_single_records(appends, result, readings)
-        return result
+        outcome = self._writes.propose_atomic(appends, completed)
+        outcome.add_done_callback(partial(self._index_single_records, appends, readings))
+        return outcome
 
     def _index_single_records(
-        self, appends: Sequence[NewAppend], result: AtomicResult, readings: Sequence[_Reading]
+        self,
+        appends: Sequence[NewAppend],
+        readings: Sequence[_Reading],
+        outcome: asyncio.Future[AtomicResult],
     ) -> None:
         """Index each record that was alone in its append, and so has the key of its condition."""
+        if outcome.cancelled() or outcome.exception() is not None or outcome.result().duplicate:
+            return
         offsets = {
             each.partition: offset
-            for each, offset in zip(appends, result.base_offsets, strict=True)
+            for each, offset in zip(appends, outcome.result().base_offsets, strict=True)
             if each.block.record_count == 1
         }
         for condition, indexed, _, _ in readings:
@@ -160,6 +165,8 @@ class KeyConditions:
     def _is_outdated(self, reading: _Reading) -> bool:
         if not self._indexes.is_current(reading.indexed):
             return True
+        if reading.indexed.index.end == reading.end:
+            return False
         later = reading.indexed.index.candidates(reading.condition.key, reading.end)
         return next(later, None) is not None
 

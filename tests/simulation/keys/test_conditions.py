@@ -9,6 +9,7 @@ from distlog.cluster.keys.conditions import KeyCondition
 from distlog.cluster.keys.indexes import KeyIndexes
 from distlog.cluster.writes import NewAppend
 from distlog.errors import (
+    DistlogError,
     InvalidRequest,
     KeyChanged,
     NoLeader,
@@ -33,10 +34,14 @@ def block_of(key):
     return Block.from_records([log_pb2.Record(key=key).SerializeToString()], ATTRIBUTE_STRUCTURED)
 
 
-def append_if(log, offset, stamp=None, key=b"k"):
+async def append_if(log, offset, stamp=None, key=b"k"):
     appends = [NewAppend(NAME, block_of(b"k"), stamp)]
     conditions = [KeyCondition(NAME, key, offset)]
-    return log.key_conditions.append(appends, conditions, lambda command: command, 5)
+    try:
+        outcome = await log.key_conditions.propose(appends, conditions, lambda command: command, 5)
+    except DistlogError as error:
+        raise await log.writes.confirmed_refusal(error) from None
+    return await outcome
 
 
 @run_by(simulated, names=ONE)

@@ -8,6 +8,7 @@ from distlog import partition_of, partition_of_key
 from distlog.client.producing import conditional_records
 from distlog.cluster.keys.conditions import KeyConditions
 from distlog.errors import KeyChanged, OutcomeUnknown, RecordTooLarge
+from distlog.server.grpc.log.transact import TransactCall
 from tests.simulation.keys.keyed import INDEXED, open_transaction, values
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
@@ -22,13 +23,13 @@ KEYS = [b"key-%d" % number for number in range(6)]
 def counts(monkeypatch):
     """The number of conditions in each call that has reached a node."""
     found = []
-    append = KeyConditions.append
+    propose = KeyConditions.propose
 
     def counted(self, appends, conditions, *arguments):
         found.append(len(conditions))
-        return append(self, appends, conditions, *arguments)
+        return propose(self, appends, conditions, *arguments)
 
-    monkeypatch.setattr(KeyConditions, "append", counted)
+    monkeypatch.setattr(KeyConditions, "propose", counted)
     return found
 
 
@@ -136,18 +137,18 @@ async def test_cancelled_sender_leaves_no_caller_waiting(cluster):
 
 @run_by(simulated, names=ONE)
 async def test_lost_response_is_no_conflict(cluster, *, monkeypatch):
-    append = KeyConditions.append
+    acknowledged = TransactCall.response_to
     results = []
 
     async def unanswered(*arguments):
-        results.append(await append(*arguments))
+        results.append(await acknowledged(*arguments))
         if len(results) == 1:
             raise OutcomeUnknown("the response was lost")
         return results[-1]
 
     async with client_of(cluster) as client:
         await prepare(client)
-        monkeypatch.setattr(KeyConditions, "append", unanswered)
+        monkeypatch.setattr(TransactCall, "response_to", unanswered)
         assert await asyncio.gather(*start(client, KEYS)) == [1, 2, 3, 4, 5, 6]
         assert [each.duplicate for each in results] == [False, True]
         for key in KEYS:

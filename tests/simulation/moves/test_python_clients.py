@@ -11,7 +11,6 @@ from distlog.client.admin import routing_of
 from distlog.client.producing import opening, pipeline
 from distlog.client.shard_admin import remove_shard
 from distlog.client.transport.attempts import Deadline
-from distlog.cluster.writes import Writes
 from distlog.errors import OutcomeUnknown, ProducerFenced, ProducerUnknown, RecordTooLarge
 from distlog.server.grpc.log.produce import ProduceCalls
 from distlog.state.producers import HEAD, ProducerTable
@@ -45,7 +44,6 @@ def losing_responses(is_lost):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ProduceCalls, "acknowledged", lossy(ProduceCalls.acknowledged))
-        patch.setattr(Writes, "append_atomically", lossy(Writes.append_atomically))
         yield
 
 

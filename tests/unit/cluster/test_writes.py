@@ -18,7 +18,7 @@ def append_alone(writes):
 
 
 def append_atomically(writes):
-    return writes.append_atomically([NewAppend(PARTITION, BLOCK)], lambda command: command)
+    return writes.propose_atomic([NewAppend(PARTITION, BLOCK)], lambda command: command)
 
 
 def passing(name, calls):

@@ -10,9 +10,9 @@ from distlog.cluster.keys.reads import KeyPage, home_of
 from distlog.cluster.keys.wait_limit import within_time_left
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import InvalidRequest, NoLeader
+from distlog.errors import DistlogError, InvalidRequest, NoLeader
 from distlog.records.partitions import TopicPartition
-from distlog.server.common.deadlines import confirm, write_deadline
+from distlog.server.common.deadlines import confirm, confirmed_refusal
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.handling.context import Call
@@ -48,14 +48,13 @@ class KeyCalls:
         wait_s = within_time_left(self._limits.read_timeout_s)
         if request.wait_max_ms:
             wait_s = min(wait_s, request.wait_max_ms / 1000)
-        with shown_to(call.access):
-            async with write_deadline(wait_s + self._limits.write_timeout_s):
-                result = await self._log.key_conditions.append(
-                    appends, conditions, complete, wait_s
-                )
-        return log_pb2.TransactResponse(
-            base_offsets=result.base_offsets, duplicate=result.duplicate
-        )
+        try:
+            outcome = await self._log.key_conditions.propose(appends, conditions, complete, wait_s)
+        except DistlogError as error:
+            with shown_to(call.access):
+                timeout_s = self._limits.read_timeout_s
+                raise await confirmed_refusal(self._log, error, timeout_s) from None
+        return await self._transact.response_to(outcome)
 
     async def consume_key(
         self, request: log_pb2.ConsumeKeyRequest, call: Call

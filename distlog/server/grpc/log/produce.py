@@ -101,8 +101,8 @@ class ProduceCalls:
             raise await confirmed_refusal(self.log, error, self.limits.read_timeout_s) from None
         return ProposedWrite(result, request.topic, partition.partition)
 
-    def acknowledged(self, future: asyncio.Future[AppendResult]) -> asyncio.Future[AppendResult]:
-        """Return the future of an append, which now fails with OutcomeUnknown if it takes too long.
+    def acknowledged[Result](self, future: asyncio.Future[Result]) -> asyncio.Future[Result]:
+        """Return the future of a write, which now fails with OutcomeUnknown if it takes too long.
 
         If the caller gives up, the future is cancelled, which is safe because no other call waits
         for it.

@@ -5,13 +5,14 @@ TransactIf in `key_calls.py` takes the same steps.
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.writes import ATOMIC_APPEND_COUNT_MAX, NewAppend
-from distlog.errors import GroupProtocolMismatch, InvalidRequest
-from distlog.server.common.deadlines import write_deadline
+from distlog.errors import DistlogError, GroupProtocolMismatch, InvalidRequest
+from distlog.server.common.deadlines import confirmed_refusal
 from distlog.server.common.gate import CHECKS_PER_STEP, DEFAULT_TOPIC
 from distlog.server.grpc.groups.group_service import KAFKA
 from distlog.server.grpc.handling.context import Call
@@ -27,6 +28,7 @@ from distlog.state.commands import Atomic
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.stored import OUTSIDE
 from distlog.state.kinds.appends import ANY_PREVIOUS_OFFSET
+from distlog.state.results import AtomicResult
 
 type AnyTransactRequest = log_pb2.TransactRequest | log_pb2.TransactIfRequest
 
@@ -43,10 +45,18 @@ class TransactCall:
     ) -> log_pb2.TransactResponse:
         """Write all parts or none; answer when they are acknowledged."""
         appends = await self.appends_of(request)
-        async with write_deadline(self._produce.limits.write_timeout_s):
-            result = await self._log.writes.append_atomically(
-                appends, lambda command: self.completed(command, request)
+        try:
+            outcome = self._log.writes.propose_atomic(
+                appends, partial(self.completed, request=request)
             )
+        except DistlogError as error:
+            timeout_s = self._produce.limits.read_timeout_s
+            raise await confirmed_refusal(self._log, error, timeout_s) from None
+        return await self.response_to(outcome)
+
+    async def response_to(self, outcome: asyncio.Future[AtomicResult]) -> log_pb2.TransactResponse:
+        """Wait until a proposed transaction is acknowledged.  Raises its error."""
+        result = await self._produce.acknowledged(outcome)
         return log_pb2.TransactResponse(
             base_offsets=result.base_offsets, duplicate=result.duplicate
         )
