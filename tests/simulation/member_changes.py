@@ -1,10 +1,12 @@
 """Adds, removes and upgrades members of a simulated cluster."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
 from distlog.errors import LeadershipNotTransferred, NotLeader
+from distlog.state.commands import Command, decode_entry
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import (
     wait_for_leader,
@@ -17,6 +19,21 @@ GROWING: dict[str, Any] = {"names": ("n1",), "spares": ("n2", "n3", "n4", "n5"),
 def voters(cluster: SimulatedCluster) -> list[str]:
     configuration = cluster.configuration()
     return list(configuration.voters) if configuration is not None else []
+
+
+def commands_of(machine: Machine) -> Iterator[Command]:
+    journal = machine.replica.journal
+    for raft_index in range(journal.first_index, journal.last_index + 1):
+        payload = journal.entry(raft_index).payload
+        if payload[:3] == b"\x64\x01\x01":
+            yield from decode_entry(payload).commands
+
+
+async def add_spare(cluster: SimulatedCluster) -> None:
+    await wait_for_leader(cluster)
+    cluster.unused.discard("n4")
+    await cluster["n4"].start()
+    assert await cluster.wait_until(lambda: "n4" in cluster.configuration().members, "n4 joins")
 
 
 async def join(cluster: SimulatedCluster, name: str) -> Machine:

@@ -18,9 +18,11 @@ def simulated(
     story: Callable[[SimulatedCluster], Awaitable[None]],
     names: tuple[str, ...] = THREE,
     seed: int = 1,
+    *,
+    is_started: bool = True,
     **options: Any,
 ) -> None:
-    """Run a scenario on a started cluster in virtual time.
+    """Run a scenario on a cluster in virtual time, by default after the start of its nodes.
 
     The cluster's own invariants must hold too.
     """
@@ -29,7 +31,8 @@ def simulated(
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
         cluster = SimulatedCluster(loop, seed, names=names, **options)
-        await cluster.start()
+        if is_started:
+            await cluster.start()
         await story(cluster)
         assert not cluster.failures, cluster.failures
 

@@ -18,7 +18,9 @@ from tests.support.stores import KEYS, store_at
 from tests.system.commands import run
 
 TIERED = {"remote.storage.enable": "true", "local.retention.bytes": 0, "segment.bytes": 65536}
-VALUES = [Random(number).randbytes(20_000) for number in range(10)]
+NOISE = Random(0).randbytes(30_000)
+# No value can be compressed.  They overlap, so that the stored data of a release is small.
+VALUES = [NOISE[start : start + 20_000] for start in range(0, 10_000, 1000)]
 # As `write`, for the client of a release.
 OLD_WRITER = f"""
 import sys
@@ -27,8 +29,8 @@ import distlog
 
 with distlog.SyncClient(sys.argv[1]) as log:
     log.create_topic("events", configs={TIERED})
-    for number in range({len(VALUES)}):
-        log.produce(Random(number).randbytes(20_000), topic="events")
+    for start in range(0, 10_000, 1000):
+        log.produce(Random(0).randbytes(30_000)[start : start + 20_000], topic="events")
 """
 QUICK = (
     "--retention-interval-s=0.1",

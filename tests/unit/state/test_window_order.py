@@ -1,5 +1,6 @@
 """The windows of Kafka producers have the order of 0.7.0, and a change costs only its own rows."""
 
+import zlib
 from random import Random
 
 import pytest
@@ -8,9 +9,12 @@ from distlog.records.partitions import TopicPartition
 from distlog.state import window_rows
 from distlog.state.entry import ProducerStamp
 from distlog.state.kafka_producers import KafkaProducerLimits, KafkaProducerTable
-from tests.support.released import RELEASES
+from tests.support.paths import DATA
 
 LIMITS = KafkaProducerLimits(window_count_max=40, idle_ms_max=10, retry_ms_max=2)
+# For each seed, a line with the `checksums` of the table of 0.7.0.
+ANSWERS = DATA / "releases" / "0.7.0-window-order.txt"
+SEED_COUNT = 40
 
 
 def write(table, producer_id, log_id, now_ms, name=None):
@@ -49,24 +53,33 @@ def draw_step(random, now_ms):
     return random.choices(list(steps), list(steps.values()))[0]
 
 
-@pytest.mark.seeds(40, sample=8)
-def test_order_equals_that_of_0_7_0(seed):
-    random = Random(seed)
-    released = RELEASES["0.7.0"].find("KafkaProducerTable")(LIMITS)
-    table = KafkaProducerTable(LIMITS)
+def checksums(random, table, is_released=False):
+    """Change a table 1,500 times.  Return checksums of its answers and rows, one per 250 steps."""
+    found = []
+    checksum = 0
     now_ms = 100
     for number in range(1500):
-        released.keeps_idle = table.keeps_idle = number > 100
+        table.keeps_idle = number > 100
         now_ms += random.choice((0, 0, 0, 0, 1))
-        step = draw_step(random, now_ms)
-        assert step(table) == step(released)
+        answer = draw_step(random, now_ms)(table)
         # `capture` would merge the inserted rows, which must also be right before that.
-        assert [row for _, row in table._rows.items()] == released.capture()
-        if number % 50 == 0:
+        rows = table.capture() if is_released else [row for _, row in table._rows.items()]
+        checksum = zlib.crc32(repr((answer, rows)).encode(), checksum)
+        if number % 50 == 0 and not is_released:
             # Only the leader asks, so that must not change the order.
-            assert table._rows.row_at(3) == next(iter(released.capture()[3:]), None)
-        if random.random() < 0.01:
+            assert table._rows.row_at(3) == next(iter(rows[3:]), None)
+        if random.random() < 0.01 and not is_released:
             table = KafkaProducerTable.restore(table.capture(), LIMITS)
+        if number % 250 == 249:
+            found.append(f"{checksum:08x}")
+    return found
+
+
+@pytest.mark.seeds(SEED_COUNT, sample=8)
+def test_order_equals_that_of_0_7_0(seed):
+    seed %= SEED_COUNT
+    expected = ANSWERS.read_text().splitlines()[seed].split()
+    assert checksums(Random(seed), KafkaProducerTable(LIMITS)) == expected
 
 
 def test_deletion_and_move_read_only_their_rows(monkeypatch):

@@ -15,6 +15,7 @@ from tests.support.exports import run_export, run_produce
 from tests.support.frames import avro_record, protobuf_file
 from tests.support.grpc_server import serve
 from tests.support.paths import ROOT
+from tests.support.release_data import unpack
 from tests.support.released import RELEASES
 from tests.support.stores import store_at
 
@@ -187,77 +188,74 @@ def test_file_ends_at_the_limit_of_column_chunks(tmp_path, monkeypatch):
     serve(body)
 
 
-@pytest.mark.slow
-def test_export_of_0_4_0_goes_on_with_its_chosen_types(tmp_path):
-    async def body(server):
-        value = b'{"at":1000,"blob":"YQ==","n":1}'
-        flags = ("--format", "json", "--column", "at=timestamp[ms]", "--column", "blob=binary")
-        await server.node.append(value)
-        await run_export_of_0_4_0(server, tmp_path, *flags)
-        await server.node.append(value)
-        await run_export(server, str(tmp_path))
-
-    serve(body)
-    assert query(tmp_path, '"at", blob, n') == [(datetime(1970, 1, 1, 0, 0, 1), b"a", 1)] * 2
-
-
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 PAID, REFUNDED = (avro_record(name, amount="long") for name in ("Paid", "Refunded"))
+DECIMAL = {"type": "bytes", "logicalType": "decimal", "precision": 64, "scale": 2}
+# 0.4.0 has exported one record for each row: its schema, its value, and the flags of the command.
+EQUAL_ROWS = {
+    "timestamp": ("google.protobuf.Timestamp", NOON.isoformat()),
+    "duration": ("google.protobuf.Duration", "1.5s"),
+    "string-value": ("google.protobuf.StringValue", "a"),
+    "int-map": ("map<int32, string>", {"1": "a"}),
+    "mixed-union": (["string", PAID], {"amount": 5}),
+    "nanos": ({"type": "long", "logicalType": "timestamp-nanos"}, 5),
+    "decimal": (DECIMAL, "19.99"),
+}
+CHANGED_MEANINGS = {
+    "partition": (None, b'{"partition":"a"}'),
+    "chosen-timestamp": (*EQUAL_ROWS["timestamp"], "--column=x=timestamp[us, tz=UTC]"),
+    "int-value": ("google.protobuf.Int64Value", 5),
+    "bool-map": ("map<bool, string>", {"true": "a"}),
+    "record-union": ([PAID, REFUNDED], ("Refunded", {"amount": 5})),
+}
+TYPED_VALUE = b'{"at":1000,"blob":"YQ==","n":1}'
+OLD_EXPORTS = {
+    **EQUAL_ROWS,
+    **CHANGED_MEANINGS,
+    "chosen-types": (None, TYPED_VALUE, "--column=at=timestamp[ms]", "--column=blob=binary"),
+    "nulls": (None, b'{"id":1,"coupon":null,"ids":[]}'),
+}
+
+
+async def append(server, schema, value):
+    await (append_with_schema(server, schema, value) if schema else server.node.append(value))
+
+
+def continue_old_export(name, directory, *flags, next_value=None):
+    """Append the record that 0.4.0 has exported, and another one.  Then export the second."""
+    schema, value, *_ = OLD_EXPORTS[name]
+    lake = unpack("0.4.0", "exports", directory, name)
+
+    async def body(server):
+        await append(server, schema, value)
+        await append(server, schema, next_value or value)
+        await run_export(server, str(lake), *flags)
+
+    serve(body)
+    return lake
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("schema", "value"),
-    [
-        ("google.protobuf.Timestamp", NOON.isoformat()),
-        ("google.protobuf.Duration", "1.5s"),
-        ("google.protobuf.StringValue", "a"),
-        ("map<int32, string>", {"1": "a"}),
-        (["string", PAID], {"amount": 5}),
-        ({"type": "long", "logicalType": "timestamp-nanos"}, 5),
-        ({"type": "bytes", "logicalType": "decimal", "precision": 64, "scale": 2}, "19.99"),
-    ],
-)
-def test_export_of_0_4_0_goes_on_with_equal_rows(tmp_path, schema, value):
-    import pyarrow.parquet as pq
+def test_export_of_0_4_0_goes_on_with_its_chosen_types(tmp_path):
+    lake = continue_old_export("chosen-types", tmp_path)
+    assert query(lake, '"at", blob, n') == [(datetime(1970, 1, 1, 0, 0, 1), b"a", 1)] * 2
 
-    async def body(server):
-        await append_with_schema(server, schema, value)
-        await run_export_of_0_4_0(server, tmp_path, "--format", "registry")
-        await append_with_schema(server, schema, value)
-        await run_export(server, str(tmp_path))
 
-    serve(body)
-    old, new = (pq.ParquetFile(each).read()["x"] for each in sorted(tmp_path.rglob("*.parquet")))
+@pytest.mark.slow
+@pytest.mark.parametrize("name", EQUAL_ROWS)
+def test_export_of_0_4_0_goes_on_with_equal_rows(tmp_path, name):
+    old, new = (table["x"] for table in tables_of(continue_old_export(name, tmp_path)))
     assert old.null_count == 0
     assert new.equals(old)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("schema", "value", "flags"),
-    [
-        (None, b'{"partition":"a"}', ()),
-        ("google.protobuf.Timestamp", NOON.isoformat(), ("--column", "x=timestamp[us, tz=UTC]")),
-        ("google.protobuf.Int64Value", 5, ()),
-        ("map<bool, string>", {"true": "a"}, ()),
-        ([PAID, REFUNDED], ("Refunded", {"amount": 5}), ()),
-    ],
-)
-def test_export_of_0_4_0_stops_at_a_changed_meaning(tmp_path, schema, value, flags):
-    async def append(server):
-        await (append_with_schema(server, schema, value) if schema else server.node.append(value))
-
-    async def body(server):
-        await append(server)
-        format = "registry" if schema else "json"
-        await run_export_of_0_4_0(server, tmp_path, "--format", format, *flags)
-        await append(server)
-        name = "x" if schema else "partition"
-        with pytest.raises(InvalidRequest, match=f"column '{name}' .*: export to another place"):
-            await run_export(server, str(tmp_path), *flags)
-
-    serve(body)
+@pytest.mark.parametrize("name", CHANGED_MEANINGS)
+def test_export_of_0_4_0_stops_at_a_changed_meaning(tmp_path, name):
+    schema, _, *flags = CHANGED_MEANINGS[name]
+    column = "x" if schema else "partition"
+    with pytest.raises(InvalidRequest, match=f"column '{column}' .*: export to another place"):
+        continue_old_export(name, tmp_path, *flags)
     assert len(list(tmp_path.rglob("*.parquet"))) == 1
 
 
@@ -382,11 +380,5 @@ def test_chosen_type_replaces_a_guess_in_a_new_column(tmp_path):
 
 
 def test_null_columns_of_0_4_0_get_their_types(tmp_path):
-    async def body(server):
-        await server.node.append(b'{"id":1,"coupon":null,"ids":[]}')
-        await run_export_of_0_4_0(server, tmp_path, "--format", "json")
-        await server.node.append(b'{"id":2,"coupon":5,"ids":[7]}')
-        await run_export(server, str(tmp_path))
-
-    serve(body)
-    assert query(tmp_path, "id, coupon, ids") == [(1, None, []), (2, 5, [7])]
+    lake = continue_old_export("nulls", tmp_path, next_value=b'{"id":2,"coupon":5,"ids":[7]}')
+    assert query(lake, "id, coupon, ids") == [(1, None, []), (2, 5, [7])]
