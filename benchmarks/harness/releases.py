@@ -1,13 +1,12 @@
 """Clusters of this tree or of an earlier commit, for comparisons in turns."""
 
 import contextlib
-import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster
 from benchmarks.harness.pages import ROOT
-from tests.support.released import RELEASES, variables
+from tests.support.released import source_of, variables
 
 
 class Version:
@@ -19,7 +18,7 @@ class Version:
         directory: where the source and the nodes' data go.
         """
         self._directory = directory
-        self._source = ROOT if commit is None else _unpack(commit, directory / "release")
+        self._source = ROOT if commit is None else source_of(commit, directory / "release")
         # Without cached bytecode, each start would compile the source again.
         self.variables = variables(self._source) | {"PYTHONDONTWRITEBYTECODE": ""}
 
@@ -41,15 +40,3 @@ class Version:
                 # An orderly stop would first write a checkpoint.
                 for name in NAMES:
                     cluster.kill(name)
-
-
-def _unpack(commit: str, directory: Path) -> Path:
-    """Return the source of a released version, or write that of a commit into a new directory."""
-    if commit in RELEASES:
-        return RELEASES[commit].source
-    done = subprocess.run(["git", "-C", ROOT, "archive", commit, "distlog"], capture_output=True)
-    if done.returncode:
-        raise SystemExit(f"--release {commit}: {done.stderr.decode().strip()}")
-    directory.mkdir()
-    subprocess.run(["tar", "-x", "-C", directory], input=done.stdout, check=True)
-    return directory

@@ -1,6 +1,6 @@
-"""Store the data of two shards and of Celery, as a release's own nodes and clients write it.
+"""Store the data of two shards and of Celery, as the last release's own nodes and clients write it.
 
-Run `python -m tests.compat.write_cluster VERSION`, where VERSION is a key of `RELEASES`.
+Run `python -m tests.compat.write_cluster`.
 Nothing in the data expires, so its tests do not depend on the date.
 """
 
@@ -16,29 +16,17 @@ from kombu import Exchange, Queue
 
 import distlog
 from tests.support import released
-from tests.support.paths import DATA, ROOT
+from tests.support.paths import ROOT
 from tests.support.process_cluster import DISTLOG, ProcessCluster
+from tests.support.release_data import archive_of
 from tests.system.celery.project import TIMEOUT_S, Project, wait
 
 # The values of the topic `spread`, by partition.
 VALUES = [[b"%d of %d" % (number, partition) for number in range(20)] for partition in range(2)]
-# This script runs with a release's package, which may have no names for the levels.
-# Moves and Celery's priorities came with the release of this level.
-MOVES_LEVEL = 7
-# Mirror topics, and journals that are filled ahead, came with the release of this level.
-MIRROR_LEVEL = 8
 # The source of the mirror topic `copied` has trimmed the records before this offset.
 MIRROR_START = 4
-# Ordered queues, and the time of a mirror's promotion, came with the release of this level.
-ORDER_LEVEL = 9
 # The jobs of the ordered queue `shop`.  The first letter is the key.
 JOBS = [b"a0", b"b0", b"a1", b"b1", b"a2"]
-# Paused queues came with the release of this level.
-PAUSE_LEVEL = 10
-
-
-def archive_of(version: str) -> Path:
-    return DATA / "releases" / f"{version}-cluster.tar.xz"
 
 
 def cluster_in(directory: Path) -> ProcessCluster:
@@ -151,7 +139,7 @@ def write_paused(log: distlog.SyncClient) -> None:
     log.produce("mails", b"held")
 
 
-def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, level: int) -> None:
+def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path) -> None:
     """Write one half of the records before a checkpoint, and the other half before a kill."""
     for each in (cluster, source):
         each.start()
@@ -160,34 +148,28 @@ def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, leve
         log.create_topic("spread", partition_count=2, shards=[0, 1])
         write_records(log, slice(10))
         write_tasks(log, project)
-        if level >= MOVES_LEVEL:
-            write_priorities(project)
-            write_moved(log, "moved-early")
-        if level >= MIRROR_LEVEL:
-            write_mirrored(cluster, source, slice(10))
-        if level >= ORDER_LEVEL:
-            write_promoted(cluster, source)
+        write_priorities(project)
+        write_moved(log, "moved-early")
+        write_mirrored(cluster, source, slice(10))
+        write_promoted(cluster, source)
         asyncio.run(cluster.terminate())
         cluster.start()
         asyncio.run(cluster.all_ready())
         write_records(log, slice(10, None))
-        if level >= MOVES_LEVEL:
-            write_moved(log, "moved-late")
-        if level >= MIRROR_LEVEL:
-            write_mirrored(cluster, source, slice(10, None))
-        if level >= ORDER_LEVEL:
-            write_blocked(log)
-        if level >= PAUSE_LEVEL:
-            write_paused(log)
+        write_moved(log, "moved-late")
+        write_mirrored(cluster, source, slice(10, None))
+        write_blocked(log)
+        write_paused(log)
 
 
-def main(version: str) -> None:
+def main() -> None:
+    version = released.LAST_RELEASE
     source = released.RELEASES[version].source
     variables = released.variables(source)
     if not Path(distlog.__file__).is_relative_to(source):
         # Begin again with the release's client.  Celery's processes inherit the path.
         variables["PYTHONPATH"] += f":{ROOT}"
-        os.execve(sys.executable, [sys.executable, __file__, version], os.environ | variables)
+        os.execve(sys.executable, [sys.executable, __file__], os.environ | variables)
     with tempfile.TemporaryDirectory() as directory:
         cluster = cluster_in(Path(directory))
         mirrored = ProcessCluster(Path(directory, "mirrored"), ["n1"])
@@ -195,15 +177,15 @@ def main(version: str) -> None:
         for node in (*cluster, *mirrored):
             node.variables = variables
         try:
-            write(cluster, mirrored, Path(directory), released.RELEASES[version].level)
+            write(cluster, mirrored, Path(directory))
         finally:
             cluster.close()
             mirrored.close()
-        with tarfile.open(archive_of(version), "x:xz") as archive:
+        with tarfile.open(archive_of(version, "cluster"), "x:xz") as archive:
             for node in cluster:
                 assert f"version={version}" in node.says()
                 archive.add(node.data_dir, node.node_id)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main()

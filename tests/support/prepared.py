@@ -192,9 +192,7 @@ def import_all() -> None:
 
     # Some libraries read variables on import.
     prepare_libraries()
-    # The first two releases have the node's process in the top package.
-    is_early = Path(os.environ["PYTHONPATH"], "distlog", "serve.py").exists()
-    names = ["distlog.cli.serve", "distlog.serve" if is_early else "distlog.node.serve"]
+    names = ["distlog.cli.serve", "distlog.node.serve"]
     if os.environ["PYTHONPATH"] == SOURCE:
         from distlog.node.config.variables import hide_library_variables
 

@@ -39,13 +39,10 @@ from tests.support.simulated_network import Address, SimulatedHost, SimulatedNet
 
 SERVICE = log_pb2.DESCRIPTOR.services_by_name["Log"]
 ANSWERS = {method.name: method.output_type.name for method in SERVICE.methods}
-# For each call that not all releases have: the level of the first release with it.
+# For each call that the last release lacks: the level of the first release with it.
 NEWER_CALLS = {
     "ConsumeKey": 12,
     "TransactIf": 12,
-    "Transact": 4,
-    "ConsumeRecords": 8,
-    "AppendMirrored": 8,
 }
 FRAME = Struct("<BI")
 CALL, MESSAGE, STATUS = range(3)

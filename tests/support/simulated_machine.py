@@ -24,7 +24,6 @@ from distlog.errors import DiskFailed, DistlogError, OutcomeUnknown, StorageFull
 from distlog.node.node import Node
 from distlog.node.settings import MemberIdentity, NodeInterfaces, NodeSettings
 from tests.support.released import Release
-from tests.support.released_log import ReleasedLog
 from tests.support.simulated_calls import SimulatedServer, released_server
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_process import Process
@@ -148,14 +147,11 @@ class Machine:
 
     @property
     def log(self) -> ReplicatedLog | None:
-        return self._log if self.node is not None else None
+        return None if self.node is None else self.node.replicated_log
 
     @property
     def replica(self) -> Any:
-        if self.node is None:
-            return None
-        # The early releases call the replica `group`.
-        return self.node.replica if hasattr(self.node, "replica") else self.node.group
+        return None if self.node is None else self.node.replica
 
     @property
     def address(self) -> str:
@@ -224,15 +220,9 @@ class Machine:
             node = make_node(settings, ports, rules=rules)
             self.node = node
             log = node.replicated_log
-            if release and not hasattr(log, "writes"):
-                # The releases before 0.4.0 have all methods in one class.
-                log.reads = log.writes = log.admin = log
-                if hasattr(log, "groups"):
-                    log.groups.offsets = log.groups
             if release and not hasattr(log.reads, "await_commit"):
                 # Today's services call it, and also serve the logs of releases.
                 log.reads.await_commit = partial(asyncio.sleep, 0)
-            self._log: Any = ReleasedLog(log) if release and release.is_early else log
             self._watch(node, incarnation)
             for callback in cluster.starting:
                 callback(self)
@@ -298,8 +288,7 @@ class Machine:
         """Ask a node for its identity."""
         machine = await self._reached(address)
         node: Any = machine.node
-        # 0.1.0 calls discovery `finding`.
-        itself = (node.discovery if hasattr(node, "discovery") else node.finding).itself()
+        itself = node.discovery.itself()
         if itself is None:
             raise ConnectionRefusedError(f"{machine.name} is about to start")
         if self.release is None:
@@ -358,9 +347,7 @@ class Machine:
             if attached > 1:
                 cluster.counts["copied states"] += 1
             cluster.watch.begin(self, replica)
-            state = replica.state_machine
-            # In 0.1.0, a topic is one log.
-            logs = [each.log for each in getattr(state, "partitions", state.topics)()]
+            logs = [each.log for each in replica.state_machine.partitions()]
             if any(log.has_set_aside for log in logs) and not self.is_disk_damaged:
                 cluster.watch.fail(f"{self.name} lacks a segment that a checkpoint has promised")
 

@@ -7,14 +7,18 @@ between the two clusters.
 
 import asyncio
 import json
+import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 from distlog.base.object_store.interface import ObjectStore
+from tests.support.release_data import unpack
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.stories import simulated
+
+Story = Callable[[SimulatedCluster], Awaitable[None]]
 
 
 def save_cluster(cluster: SimulatedCluster, directory: Path) -> None:
@@ -75,9 +79,7 @@ def load_objects(store: ObjectStore, directory: Path) -> None:
             store.put(path.relative_to(directory).as_posix(), [path.read_bytes()])
 
 
-def resumed(
-    story: Callable[[SimulatedCluster], Awaitable[None]], directory: Path, **options: Any
-) -> None:
+def resumed(story: Story, directory: Path, **options: Any) -> None:
     """Run a scenario on a saved cluster.  The scenario starts the nodes."""
 
     async def loaded(cluster: SimulatedCluster) -> None:
@@ -85,3 +87,9 @@ def resumed(
         await story(cluster)
 
     simulated(loaded, is_started=False, **options)
+
+
+def resumed_from(story: Story, version: str, name: str, **options: Any) -> None:
+    """Run a scenario on a cluster that a release has left.  The scenario starts the nodes."""
+    with tempfile.TemporaryDirectory() as directory:
+        resumed(story, unpack(version, name, Path(directory)), **options)

@@ -1,4 +1,4 @@
-"""Users' programs end as they state.  With `--release VERSION`, they run on that release."""
+"""Users' programs end as they state.  With `--release COMMIT`, they run on that commit."""
 
 import json
 import os
@@ -9,7 +9,7 @@ import pytest
 
 from tests.compat.programs.supervisor import PROGRAMS
 from tests.support.paths import ROOT
-from tests.support.released import RELEASES
+from tests.support.released import source_of
 
 pytestmark = pytest.mark.timeout(420)
 
@@ -20,8 +20,8 @@ def outcomes(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("programs")
     items = [item for item in request.session.items if item.path == request.path]
     names = [item.callspec.params["name"] for item in items]
-    version = request.config.getoption("--release")
-    source = ROOT if version is None else RELEASES[version].source
+    commit = request.config.getoption("--release")
+    source = ROOT if commit is None else source_of(commit, directory / "release")
     # A release has a package `tests` of its own, which must not hide this one.
     (directory / "distlog").symlink_to(source / "distlog")
     subprocess.run(

@@ -7,12 +7,13 @@ import asyncio
 import contextlib
 import shutil
 import time
+from pathlib import Path
 from random import Random
 
 import pytest
 
 from distlog.backup.leases import LEASE_S
-from distlog.backup.manifest import Manifest
+from distlog.backup.manifest import Manifest, manifest_key
 from distlog.backup.prune import prune
 from distlog.backup.repository import Repository
 from distlog.backup.restore import Target, restore
@@ -22,7 +23,6 @@ from distlog.errors import DistlogError
 from tests.simulation.backups.instants import Instant, Replay, ignore, objects_of, records_in, take
 from tests.simulation.object_store.tiered import EVENTS, SETTLE_S, VALUE, created, put, simulated
 from tests.support.faulty_store import FaultyStore
-from tests.support.released import RELEASES
 from tests.support.single_fault import Killed, SingleFault
 from tests.support.stores import store_at
 
@@ -177,22 +177,26 @@ def test_restore(world, level, skips_damage, step, seed):
         assert (result(), objects_of(world.repository.store)) == (expected, backups), fault
 
 
-def test_finds_the_prune_that_took_an_error_for_absence(world):
-    find = RELEASES["0.3.0"].find
+def test_finds_a_prune_that_takes_an_error_for_absence(world, monkeypatch):
+    listed = Repository._listed
 
-    def old_prune(repository, _):
-        store = find("DirectoryStore")(find("RealDisk")(), repository.store.url)
-        # That version does not translate the error of a close.
-        with contextlib.suppress(OSError):
-            find("prune")(find("Repository")(store), 2, now=time.time)
+    def listed_if_found(repository):
+        paths = {name: Path(repository.store.url, manifest_key(name)) for name in world.names}
+        # `exists` answers False after any error.
+        return {name: size for name, size in listed(repository).items() if paths[name].exists()}
+
+    def run_prune(repository, _):
+        return prune(repository, 2, now=time.time)
 
     def run_all():
         counted = SingleFault()
-        world.run(old_prune, "system", counted)
+        world.run(run_prune, "system", counted)
         for fault in counted.each(Random(0), kinds=("error",)):
-            if fault.kind == "error" and counted.calls[fault.number][1].endswith("/manifests"):
-                world.run(old_prune, "system", fault)
+            call, path = counted.calls[fault.number]
+            if fault.kind == "error" and call == "stat" and "/manifests/" in path:
+                world.run(run_prune, "system", fault)
                 world.check(fault, *world.names[1:])
 
+    monkeypatch.setattr(Repository, "_listed", listed_if_found)
     with pytest.raises(AssertionError, match=r"a backup is broken: error at call \d+: \[\('stat'"):
         run_all()

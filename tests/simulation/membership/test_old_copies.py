@@ -13,9 +13,9 @@ from distlog.storage.invariants import Invariant
 from distlog.storage.journal.durability import Durability
 from tests.simulation.member_changes import join, remove, upgrade
 from tests.support.partitions import DEFAULT
-from tests.support.released import RELEASES
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stored_clusters import resumed_from
 from tests.support.stories import (
     THREE,
     block,
@@ -144,23 +144,11 @@ async def test_copy_is_recovered(cluster: SimulatedCluster) -> None:
     assert await records_of(await wait_for_leader(cluster)) == [b"payment"]
 
 
-@run_by(simulated, released=THREE, version="0.10.0", checkpoint_interval_s=RARELY_S)
+@run_by(resumed_from, "0.10.0", "marked", checkpoint_interval_s=RARELY_S)
 async def test_mark_ends_when_an_old_release_has_caught_up(cluster: SimulatedCluster) -> None:
-    """0.11.0 writes the mark, and 0.10.0 ignores it."""
-    await wait_for_leader(cluster)
-    marking = followers(cluster)[0]
-    await marking.stop()
-    marking.release = RELEASES["0.11.0"]
-    await marking.start()
-    assert await refused_follower(cluster) is marking
-    cluster.kill_all()
-    marking.release = RELEASES["0.10.0"]
-    await cluster.restart_all()
-    await settled(cluster, 6)
-    cluster.kill_all()
-    for machine in cluster.machines.values():
-        machine.release = None
-    await cluster.restart_all()
+    """0.11.0 has written the mark, and 0.10.0 has ignored it."""
+    assert any(machine.disk.exists(MARK) for machine in cluster.machines.values())
+    await cluster.start()
     await append(cluster, 1)
     await settled(cluster, 7)
 

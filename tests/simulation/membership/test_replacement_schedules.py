@@ -5,10 +5,12 @@ from that voter.  Liveness: a voter that does not return from a power cut is rep
 """
 
 import asyncio
+import math
 from typing import Any
 
 import pytest
 
+from distlog.cluster.replica import members
 from distlog.cluster.transport.limits import Channel
 from tests.simulation.load import Trickle
 from tests.simulation.member_changes import voters
@@ -169,14 +171,13 @@ class Schedule:
             self._cluster.watch.fail(f"replaced too early: {leader} after {silent_s:.1f} s")
 
 
-def run_schedule(seed: int, **options: Any) -> None:
+def run_schedule(seed: int) -> None:
     unstarted(
         lambda cluster: Schedule(cluster, seed).run(),
         seed,
         FIVE,
         dead_after_s=DEAD_AFTER_S,
         heartbeat_interval_s=0.2,
-        **options,
     )
 
 
@@ -188,7 +189,18 @@ def test_only_silent_voters_are_replaced(seed: int) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("number", [0, 1], ids=["target 3", "no target"])
-def test_both_checks_fail_with_0_8_0(number: int) -> None:
-    """That release goes by discovery's clock, and overlooks a voter that discovery never saw."""
+def test_both_checks_find_planted_faults(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader goes by discovery's clock, and overlooks a voter that discovery never saw."""
+    failed_s = members._failed_s
+
+    def failed_if_seen(view: members.ClusterView, node_id: str) -> float | None:
+        is_seen = members.seen_as(view.view.members, view.configuration, node_id) is not None
+        return failed_s(view, node_id) if is_seen else None
+
+    member_view = members.MemberView
+    monkeypatch.setattr(members, "_failed_s", failed_if_seen)
+    monkeypatch.setattr(
+        members, "MemberView", lambda **fields: member_view(**fields | {"silent_s": math.inf})
+    )
     with pytest.raises(AssertionError, match=r"replaced too early.*never happened: a spare"):
-        run_schedule(number, released=FIVE, version="0.8.0")
+        run_schedule(number)

@@ -20,6 +20,8 @@ from tests.simulation.object_store.tiered import (
 )
 from tests.support import stories
 from tests.support.faulty_store import FaultyStore
+from tests.support.release_data import unpack
+from tests.support.stored_clusters import load_objects, resumed
 from tests.support.stories import followers, wait_for_leader
 
 # No round, sweep or inventory is due by its interval.
@@ -80,19 +82,15 @@ def test_store_is_marked_at_once_and_only_if_needed():
     with_settings(story, store, SLOW)
 
 
-def test_store_of_an_earlier_version_gets_the_mark():
+def test_store_of_an_earlier_version_gets_the_mark(tmp_path):
     store = FaultyStore()
     volume = store.inner
+    load_objects(volume, unpack("0.4.0", "tiered", tmp_path) / "store")
 
     async def story(cluster):
-        await created(cluster, 7)
-        await asyncio.sleep(SETTLE_S)
         assert (len(keys(store)), marks(store)) == (2, [])
         store.inner = FaultyStore().inner
-        await cluster.stop_all()
-        for machine in cluster.machines.values():
-            machine.release = None
-            await machine.start()
+        await cluster.start()
         await asyncio.sleep(SETTLE_S)
         assert marks(store) == []
         store.inner = volume
@@ -100,7 +98,7 @@ def test_store_of_an_earlier_version_gets_the_mark():
         assert len(marks(store)) == 1
         assert not (await wait_for_leader(cluster)).archiver.problem
 
-    with_settings(story, store, SETTINGS, released=("n1", "n2", "n3"), version="0.4.0")
+    resumed(story, tmp_path, replicated_log=SETTINGS, stores=dict.fromkeys(stories.THREE, store))
 
 
 def test_loss_outlasts_its_leader_and_ends_with_the_repair():

@@ -1,12 +1,9 @@
 """Limits of queues that a simulation can reach, and faults that the check of progress must find."""
 
-import sys
-
 from distlog.cluster.queues import capacity, folding, schedule
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.dispatch import Dispatcher
 from distlog.cluster.queues.wakeups import Wakeups
-from tests.support.released import RELEASES
 
 DELAYED_COUNT_MAX = 40
 RETRY_ROW_COUNT_MAX = 40
@@ -19,18 +16,6 @@ def shrink(monkeypatch):
     monkeypatch.setattr(folding, "FOLDED_ROW_COUNT_MAX", 20)
     monkeypatch.setattr(folding, "DELAY_MS_MIN", 2000)
     monkeypatch.setattr(schedule, "LOADED_COUNT_MIN", 3)
-
-
-def coordinator_of(release):
-    """Return the module of a release's queue coordinator."""
-    return sys.modules[release.find("QueueCoordinator").__module__]
-
-
-def shrink_0_4_0(monkeypatch):
-    """Shrink the table that delayed and retried jobs shared in that release."""
-    coordinator = coordinator_of(RELEASES["0.4.0"])
-    monkeypatch.setattr(coordinator, "QUEUE_ROW_COUNT_MAX", DELAYED_COUNT_MAX)
-    monkeypatch.setattr(coordinator, "ROW_COUNT_MAX", 2 * DELAYED_COUNT_MAX)
 
 
 def stopped_by(count_of):

@@ -63,16 +63,6 @@ class Story:
         """The leader's time in seconds.  Due times follow it, and the nodes' clocks differ."""
         return self.log.clock.wall_ms() / 1000
 
-    def translated(self, value):
-        """Return a value in the classes of the version that the nodes run."""
-        if (release := self.cluster.machines["n1"].release) is None:
-            return value
-        if isinstance(value, Outcome):
-            old = small_limits.coordinator_of(release)
-            action = old.Action[value.action.name]
-            return old.Outcome(value.partition_id, value.offset, action, value.delay_ms)
-        return release.translated(value)
-
     async def write(self, topic, jobs):
         """Write jobs, each as its kind and its delay."""
         records = []
@@ -85,7 +75,7 @@ class Story:
                 self.deadlines[value] = self.now + delay_s + BOUND_S
         block = self.random.choice([kafka_block, native_block])(records)
         partition = TopicPartition(topic, self.random.randrange(PARTITION_COUNT))
-        await self.log.writes.propose_append(partition, self.translated(block))
+        await self.log.writes.propose_append(partition, block)
 
     def far_s(self):
         return FAR_S + 4 * self.random.random()
@@ -130,8 +120,7 @@ class Story:
             self.crashed.update(values)
             return False
         outcomes = [self.outcome(each) for each in taken]
-        sent = [self.translated(each) for each in outcomes]
-        await log.queues.stored(log.queues.settle(member, sent)[1])
+        await log.queues.stored(log.queues.settle(member, outcomes)[1])
         for value, outcome in zip(values, outcomes, strict=True):
             if outcome.action is Action.ACCEPT:
                 self.finished.add(value)
@@ -178,7 +167,7 @@ class Story:
     async def run(self):
         await self.find_leader()
         for name in QUEUES:
-            limits = self.translated(SegmentLimits(4096, 16))
+            limits = SegmentLimits(4096, 16)
             await self.log.admin.create_topic(name, limits, partition_count=PARTITION_COUNT)
             await self.log.queue_admin.configure(name, CONFIGS)
         tasks = [asyncio.ensure_future(self.work(each)) for each in QUEUES * WORKER_COUNT]
@@ -199,9 +188,9 @@ class Story:
                 raise result
 
 
-def simulate_progress(seed, **options):
+def simulate_progress(seed):
     names = ("n1", "n2", "n3") if seed % 2 else ("n1",)
-    simulated(lambda cluster: Story(cluster).run(), names, seed, **options)
+    simulated(lambda cluster: Story(cluster).run(), names, seed)
 
 
 @pytest.mark.seeds(40, sample=2)
@@ -225,9 +214,11 @@ def test_planted_fault_is_found(fault, monkeypatch):
         search()
 
 
-def test_full_table_of_0_4_0_is_found(monkeypatch):
-    """That release makes progress while its table has room, but not when it is full."""
-    simulate_progress(0, released=("n1",), version="0.4.0")
-    small_limits.shrink_0_4_0(monkeypatch)
+def test_shared_limit_of_delays_and_retries_is_found(monkeypatch):
+    def row_count(_, queues):
+        return queues.usage.delayed_count + queues.usage.retry_row_count
+
+    small_limits.shrink(monkeypatch)
+    small_limits.stopped_by(row_count)(monkeypatch)
     with pytest.raises(AssertionError, match="no progress"):
-        simulate_progress(0, released=("n1",), version="0.4.0")
+        simulate_progress(0)

@@ -41,7 +41,7 @@ class Programs:
         )
 
     def start(self, *, has_new_nodes, with_readers=True):
-        """has_new_nodes: no node runs 0.5.0, so there are transactions and copies of schemas."""
+        """has_new_nodes: all nodes run this version, so add transactions and schemas."""
         self._has_new_nodes = has_new_nodes
         programs = [self._read, self._work] if with_readers else []
         programs += [lambda shard=each: self._write(shard) for each in range(len(self._model.kept))]

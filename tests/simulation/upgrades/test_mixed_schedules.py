@@ -6,7 +6,6 @@ import pytest
 
 from tests.simulation.campaign import describe
 from tests.simulation.schedule import Shape, simulate
-from tests.support.released import LAST_RELEASE
 
 
 def simulate_mixed(seed):
@@ -15,7 +14,7 @@ def simulate_mixed(seed):
     shape = Shape.of(seed)
     older = random.sample(shape.names, random.randrange(1, len(shape.names)))
     older += [name for name in shape.spares if random.random() < 0.5]
-    return simulate(seed, released=older, version=LAST_RELEASE)
+    return simulate(seed, released=older)
 
 
 @pytest.mark.seeds(100, sample=6)

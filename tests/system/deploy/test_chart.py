@@ -16,7 +16,8 @@ from distlog.node.config.table import VOTER_COUNT_MAX
 from distlog.state.configuration import MEMBER_COUNT_MAX
 from distlog.state.ids import SHARD_COUNT_MAX
 from tests.support.command_lines import check_command, read_settings
-from tests.support.released import LAST_RELEASE, RELEASES
+from tests.support.release_data import RELEASE_LEVELS
+from tests.support.released import LAST_RELEASE
 from tests.system.deploy.charts import (
     ALL_CASES,
     AZURE_CASE,
@@ -106,7 +107,7 @@ def filled(given: Any, defaults: Any) -> Any:
     return defaults | {key: filled(each, defaults.get(key, {})) for key, each in given.items()}
 
 
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", RELEASE_LEVELS)
 def test_template_has_defaults_that_a_release_lacks(version: str) -> None:
     template = (CHART / "templates" / "_defaults.tpl").read_text("utf-8")
     (later,) = re.findall(r'"distlog.laterValues" -}}(.*?){{', template, re.S)

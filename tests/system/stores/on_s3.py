@@ -11,8 +11,8 @@ from tests.system.stores.stories import (
 pytestmark = pytest.mark.object_store
 
 
-async def test_doubled_history_of_a_release_stays(make_cluster):
-    await check_doubled_history_stays(make_cluster, ENDPOINTS["s3"])
+async def test_doubled_history_of_a_release_stays(make_cluster, tmp_path):
+    await check_doubled_history_stays(make_cluster, ENDPOINTS["s3"], tmp_path / "left")
 
 
 async def test_endpoint_with_the_bucket_gets_no_history(make_cluster):

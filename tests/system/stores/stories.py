@@ -1,9 +1,6 @@
 """Steps and whole stories that the tests of several providers share."""
 
-import asyncio
 import re
-import subprocess
-import sys
 import traceback
 from random import Random
 
@@ -12,8 +9,9 @@ import pytest
 from distlog.client import Client
 from distlog.errors import ObjectStoreFailed
 from tests.support.console import Api
-from tests.support.process_cluster import environment, until
-from tests.support.released import RELEASES, variables
+from tests.support.process_cluster import until
+from tests.support.release_data import unpack
+from tests.support.stored_clusters import load_objects
 from tests.support.stores import KEYS, store_at
 from tests.system.commands import run
 
@@ -21,17 +19,6 @@ TIERED = {"remote.storage.enable": "true", "local.retention.bytes": 0, "segment.
 NOISE = Random(0).randbytes(30_000)
 # No value can be compressed.  They overlap, so that the stored data of a release is small.
 VALUES = [NOISE[start : start + 20_000] for start in range(0, 10_000, 1000)]
-# As `write`, for the client of a release.
-OLD_WRITER = f"""
-import sys
-from random import Random
-import distlog
-
-with distlog.SyncClient(sys.argv[1]) as log:
-    log.create_topic("events", configs={TIERED})
-    for start in range(0, 10_000, 1000):
-        log.produce(Random(0).randbytes(30_000)[start : start + 20_000], topic="events")
-"""
 QUICK = (
     "--retention-interval-s=0.1",
     "--object-store-sweep-interval-s=0.2",
@@ -113,21 +100,12 @@ async def check_reports(make_cluster, url, credentials, remedy, secret):
         assert secret not in report
 
 
-async def check_doubled_history_stays(make_cluster, endpoint):
-    """0.6.0 archives below a doubled path.  This version goes on, and advises a URL that works."""
+async def check_doubled_history_stays(make_cluster, endpoint, directory):
+    """0.6.0 has archived below a doubled path.  This version goes on, and advises a better URL."""
     node = one_node(make_cluster, f"s3://tests/old?endpoint={endpoint}/tests")
     advised = f"s3://tests/tests/old?endpoint={endpoint}"
-    current = node.variables
-    node.variables = current | variables(RELEASES["0.6.0"].source)
-    node.start()
-    await until_logged(node, "is ready for clients")
-    command = [sys.executable, "-c", OLD_WRITER, node.address]
-    await asyncio.to_thread(subprocess.run, command, env=environment() | node.variables, check=True)
-    await until_dropped(node)
-    await node.terminate()
-    assert "0.6.0" in node.says()
-
-    node.variables = current
+    node.place(unpack("0.6.0", "doubled", directory) / "n1")
+    load_objects(store_at(advised), directory / "bucket" / "tests" / "old")
     node.start()
     await write(node, "later")
     await until_dropped(node)

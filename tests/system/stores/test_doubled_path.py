@@ -7,9 +7,9 @@ from tests.system.stores.stories import (
 )
 
 
-async def test_history_of_a_release_stays(make_cluster):
+async def test_history_of_a_release_stays(make_cluster, tmp_path):
     with S3Double() as server:
-        await check_doubled_history_stays(make_cluster, server.endpoint)
+        await check_doubled_history_stays(make_cluster, server.endpoint, tmp_path / "left")
 
 
 async def test_new_cluster_waits_for_the_correction(make_cluster):

@@ -1,8 +1,6 @@
 """All nodes of a release are killed.  This version goes on with everything that they have left."""
 
 import asyncio
-import subprocess
-import sys
 
 import duckdb
 import pytest
@@ -10,53 +8,31 @@ import pytest
 from distlog import SyncClient
 from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cli.main import main
-from tests.support.process_cluster import NODE_IDS, environment, until
-from tests.support.released import RELEASES, variables
-from tests.system.stores.stories import OLD_WRITER, QUICK, VALUES, until_dropped
-
-# Archives came with 0.3.0, and queues and exports with 0.4.0.
-VERSIONS = list(RELEASES)[2:]
-# A group and a queue each finish the first four records.
-PROGRAM = f"""{OLD_WRITER}
-    with log.consume("events", group="readers") as records:
-        for _ in range(4):
-            next(records)
-        records.commit()
-    if hasattr(log, "queue"):
-        with log.queue("events", group="workers") as jobs:
-            for _ in range(4):
-                next(jobs).accept()
-"""
+from tests.compat.write_upgrades import write_killed
+from tests.support.process_cluster import NODE_IDS, until
+from tests.support.release_data import releases_since, unpack
+from tests.support.released import LAST_RELEASE
+from tests.system.stores.stories import QUICK, VALUES
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", releases_since("0.3.0"))
 def test_archives_groups_queues_and_exports_go_on(version, make_cluster, tmp_path):
-    is_first = version == VERSIONS[0]
-    released = variables(RELEASES[version].source)
-    store = tmp_path / "store"
-    store.mkdir()
-    cluster = make_cluster(NODE_IDS if is_first else ["n1"], *QUICK, "--object-store", str(store))
-    export = ["export", "events", str(tmp_path / "lake"), "--server", cluster.addresses]
-
-    def run_released(*arguments):
-        subprocess.run([sys.executable, *arguments], env=environment() | released, check=True)
+    # Archives came with 0.3.0, and queues and exports with 0.4.0.
+    is_first = version == "0.3.0"
+    left = tmp_path / "left"
+    if version == LAST_RELEASE:
+        write_killed(left)
+    else:
+        unpack(version, "killed", left)
+    flags = *QUICK, "--object-store", str(left / "store")
+    cluster = make_cluster(NODE_IDS if is_first else ["n1"], *flags)
 
     async def has_risen():
         statuses = await cluster.statuses(cluster.nodes)
         return {each and each.level for each in statuses.values()} == {HIGHEST_LEVEL}
 
     for node in cluster:
-        node.variables = released
-    cluster.start()
-    asyncio.run(cluster.all_ready())
-    run_released("-c", PROGRAM, cluster.addresses)
-    if not is_first:
-        run_released("-m", "distlog", *export)
-    for node in cluster:
-        asyncio.run(until_dropped(node))
-        assert f"version={version}" in node.says()
-        node.variables = {}
-    cluster.kill()
+        node.place(left / node.node_id)
     cluster.start()
     asyncio.run(cluster.all_ready())
     asyncio.run(until(has_risen, "all nodes have the highest level"))
@@ -71,6 +47,6 @@ def test_archives_groups_queues_and_exports_go_on(version, make_cluster, tmp_pat
             offsets = []
             jobs.run(lambda job: offsets.append(job.offset))
         assert sorted(offsets) == list(range(0 if is_first else 4, len(values)))
-    assert main(export) == 0
-    rows = duckdb.sql(f"select _value from '{tmp_path}/lake/*/*/*.parquet' order by _offset")
+    assert main(["export", "events", str(left / "lake"), "--server", cluster.addresses]) == 0
+    rows = duckdb.sql(f"select _value from '{left}/lake/*/*/*.parquet' order by _offset")
     assert [value for (value,) in rows.fetchall()] == values

@@ -53,7 +53,7 @@ def draw_step(random, now_ms):
     return random.choices(list(steps), list(steps.values()))[0]
 
 
-def checksums(random, table, is_released=False):
+def checksums(random, table):
     """Change a table 1,500 times.  Return checksums of its answers and rows, one per 250 steps."""
     found = []
     checksum = 0
@@ -63,12 +63,12 @@ def checksums(random, table, is_released=False):
         now_ms += random.choice((0, 0, 0, 0, 1))
         answer = draw_step(random, now_ms)(table)
         # `capture` would merge the inserted rows, which must also be right before that.
-        rows = table.capture() if is_released else [row for _, row in table._rows.items()]
+        rows = [row for _, row in table._rows.items()]
         checksum = zlib.crc32(repr((answer, rows)).encode(), checksum)
-        if number % 50 == 0 and not is_released:
+        if number % 50 == 0:
             # Only the leader asks, so that must not change the order.
             assert table._rows.row_at(3) == next(iter(rows[3:]), None)
-        if random.random() < 0.01 and not is_released:
+        if random.random() < 0.01:
             table = KafkaProducerTable.restore(table.capture(), LIMITS)
         if number % 250 == 249:
             found.append(f"{checksum:08x}")

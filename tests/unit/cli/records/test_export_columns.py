@@ -2,22 +2,17 @@
 
 import json
 import runpy
-import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from distlog import Client
-from distlog.cli.records import export
 from distlog.errors import InvalidRequest
-from tests.support.commands import parsed
 from tests.support.exports import run_export, run_produce
 from tests.support.frames import avro_record, protobuf_file
 from tests.support.grpc_server import serve
 from tests.support.paths import ROOT
 from tests.support.release_data import unpack
-from tests.support.released import RELEASES
-from tests.support.stores import store_at
 
 
 def query(directory, columns):
@@ -25,14 +20,6 @@ def query(directory, columns):
 
     files = f"read_parquet('{directory}/*/*/*.parquet', union_by_name = true)"
     return duckdb.sql(f"select {columns} from {files} order by _offset").fetchall()
-
-
-async def run_export_of_0_4_0(server, directory, *flags):
-    release = RELEASES["0.4.0"]
-    command = sys.modules[release.find("columns_of").__module__]
-    address = f"127.0.0.1:{server.port}"
-    namespace = parsed(export, None, "default", str(directory), "--server", address, *flags)
-    await command.export(namespace, store_at(str(directory)), release.find("ExportSummary")())
 
 
 async def append_with_schema(server, schema, value):
