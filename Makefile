@@ -50,6 +50,11 @@ IN_WORKERS := --numprocesses $$((2 * $$(nproc) + 1)) --maxprocesses $(WORKERS_MA
 # These tests check the text of the repository, so `make check` runs them and the targets that run everything else leave them out.
 CHECKS := tests/repo
 SUITE := $(IN_WORKERS) --ignore $(CHECKS) $(if $(CI),--durations=30)
+# The markers of the tests that `make test-ci` leaves out.  CI sets it, because `make test` has run before.
+WITHOUT :=
+# The values of `make test-with PROGRAM=...`, beside a Python.  Each has a rule `with-...`.
+PROGRAM :=
+PROGRAMS := porcupine clients applications stores s3 deploy newest lowest
 # The parts of distlog that run inside users' programs.
 CLIENT_TESTS := tests/unit/client tests/unit/testing
 # These tests use each library that distlog depends on.  Only the pinned grpcio-tools generates the committed code.
@@ -63,10 +68,11 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-linearizable test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest test-lowest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-ci test-full test-with $(PROGRAMS:%=with-%) with-python3.X soak azurite check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
-	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } \
+	    /^[a-z].*:.*## / { sub(/^with-/, "", $$1); printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Run a cluster
 
@@ -101,28 +107,60 @@ data/pki/ca.pem: | $(VENV)/installed
 
 ##@ Test
 
-test: $(VENV)/installed-dev ## run the tests of the core and of replication, in about a minute; TESTS=tests/unit/storage runs all tests there, in one process
+test: $(VENV)/installed-dev ## run the quick tests of the core, gRPC, the client and replication, in under two minutes; TESTS=tests/unit/storage runs all tests there, in one process
 	@exec python -m pytest $(or $(TESTS),$(SUITE) -m quick)
 
 test-replication: $(VENV)/installed-dev ## run the specification of replication, in about a minute
 	@exec python -m pytest tests/replication -m quick --verbose
 
-test-linearizable: $(VENV)/installed-dev ## let Porcupine judge three real nodes under faults, in under a minute; RUNS=20 repeats it; needs Go
+test-ci: $(VENV)/installed-dev ## run the tests of CI, in about half an hour; TESTS=tests/page selects; WITHOUT=quick leaves out those of `make test`
+	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not full$(foreach marker,$(WITHOUT), and not $(marker))'
+
+test-full: $(VENV)/installed-dev ## run the tests of CI with all their seeds, those that CI leaves out, and `make test-with PROGRAM=lowest`
+	@python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
+	$(if $(TESTS),,@exec $(MAKE) --no-print-directory test-with PROGRAM=lowest)
+
+test-with: $(if $(filter python3%,$(notdir $(PROGRAM))),with-python3.X,$(addprefix with-,$(filter $(PROGRAMS),$(PROGRAM)))) ## run the tests that need another program, such as PROGRAM=porcupine
+	$(if $^,@:,$(error set PROGRAM to a Python, such as python3.15, or to one of: $(PROGRAMS)))
+
+##@ The values of PROGRAM for `make test-with`
+
+with-python3.X: ## that Python, by name or path: `make test` and all short tests of the client and the fixtures, in a separate environment
+	@$(MAKE) --no-print-directory test VENV=$(VENV)/other-python PYTHON=$(PROGRAM)
+	@exec $(MAKE) --no-print-directory test-ci VENV=$(VENV)/other-python PYTHON=$(PROGRAM) \
+	    TESTS="$(IN_WORKERS) $(CLIENT_TESTS)" WITHOUT='quick slow'
+
+with-porcupine: $(VENV)/installed-dev ## Porcupine judges three real nodes under faults, in under a minute; RUNS=20 repeats it; needs Go
 	@command -v go >/dev/null || { echo "there is no go on the PATH: install Go 1.27 or newer, which builds the checker"; exit 1; }
 	@exec python -m pytest tests/linearizable --seeds $(RUNS) --first-seed $(FIRST_SEED)
 
-test-fast: $(VENV)/installed-dev ## run only the unit tests of `make test`
-	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
+with-clients: $(VENV)/installed-dev kafka-tools ## other Kafka clients, which it installs; needs Go, Node.js, Java, Maven and micromamba
+	@exec python -m pytest tests/clients --timeout 1200
 
-test-rest: $(VENV)/installed-dev ## run the other tests of CI; TESTS=tests/page selects
-	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick and not full'
+with-applications: $(VENV)/installed-dev kafka-broker kafka-tools ## Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, which it installs; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
+	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
 
-test-python: ## run `make test`, and the short tests of the client and the fixtures, on PYTHON=python3.15, in a separate environment
-	@$(MAKE) --no-print-directory test VENV=$(VENV)/other-python
-	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/other-python TESTS="$(IN_WORKERS) $(CLIENT_TESTS) -m 'not slow and not full'"
+with-stores: $(VENV)/installed-dev azurite ## backups and archives at s3://, az:// and gs://; needs Node.js and SeaweedFS, and says how to install that
+	@exec python -m tests.support.store_servers $(TESTS)
 
-test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make test-rest`
-	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not full'
+with-s3: $(VENV)/installed-dev ## tier, back up and restore 2 GiB on SeaweedFS
+	@exec python -m tests.support.store_servers --schemes s3 $(or $(TESTS),tests/system/topics/s3_drill.py)
+
+with-deploy: $(VENV)/usable ## the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
+	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
+
+with-newest: $(UV) ## the newest allowed dependencies: the tests of CI, in a separate environment
+	@mkdir -p $(VENV)/newest
+	@$(RESOLVE) $(VENV)/newest/$(LOCK) --upgrade
+	@diff $(LOCK) $(VENV)/newest/$(LOCK) | grep == || echo "$(LOCK) has the newest versions"
+	@exec $(MAKE) --no-print-directory test-ci VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
+
+# The tools of the extra `dev` would keep gRPC and cryptography above their lowest versions.  The override has the ranges that users get.
+with-lowest: $(UV) ## the lowest allowed dependencies: the tests of each library, in a separate environment; TESTS=tests/page selects
+	@mkdir -p $(VENV)/lowest
+	@grep -oE '(grpcio-tools|cryptography)>=[^"]*' pyproject.toml >$(VENV)/lowest/override.txt
+	@$(RESOLVE) $(VENV)/lowest/$(LOCK) --upgrade --resolution lowest-direct --override $(VENV)/lowest/override.txt
+	@exec $(MAKE) --no-print-directory test-ci VENV=$(VENV)/lowest LOCK=$(VENV)/lowest/$(LOCK) TESTS="$(or $(TESTS),$(IN_WORKERS) $(LIBRARY_TESTS))"
 
 ##@ Search for rare faults
 
@@ -154,28 +192,9 @@ crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every 
 small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
 	python -m pytest tests/system/failover/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
 
-test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all their seeds, those that CI leaves out, and `make test-lowest`
-	@python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
-	$(if $(TESTS),,@exec $(MAKE) --no-print-directory test-lowest)
-
-##@ Test with other programs
-
-test-clients: $(VENV)/installed-dev kafka-tools ## install other Kafka clients and run programs with each; needs Go, Node.js, Java, Maven and micromamba
-	@exec python -m pytest tests/clients --timeout 1200
-
-test-applications: $(VENV)/installed-dev kafka-broker kafka-tools ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
-	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
-
-test-stores: $(VENV)/installed-dev azurite ## run the tests of backups and archives for s3://, az:// and gs://; needs Node.js and SeaweedFS, and says how to install that
-	@exec python -m tests.support.store_servers $(TESTS)
-
-test-s3: $(VENV)/installed-dev ## tier, back up and restore 2 GiB on SeaweedFS
-	@exec python -m tests.support.store_servers --schemes s3 $(or $(TESTS),tests/system/topics/s3_drill.py)
+##@ Fetch and record other programs
 
 azurite: $(AZURITE) ## install Azure's emulator; needs Node.js
-
-test-deploy: $(VENV)/usable ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
-	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
 
 kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
 	mvn --quiet --batch-mode --file benchmarks/harness/kafka_broker/pom.xml dependency:copy-dependencies \
@@ -250,20 +269,7 @@ docs: $(VENV)/installed-dev ## build the manual as a site with search and refere
 lock: $(UV) ## lock changed dependencies of pyproject.toml and keep all other versions
 	@$(RESOLVE) $(LOCK)
 
-test-newest: $(UV) ## run all tests in a separate environment with the newest allowed dependencies
-	@mkdir -p $(VENV)/newest
-	@$(RESOLVE) $(VENV)/newest/$(LOCK) --upgrade
-	@diff $(LOCK) $(VENV)/newest/$(LOCK) | grep == || echo "$(LOCK) has the newest versions"
-	@exec $(MAKE) --no-print-directory test-all VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
-
-# The tools of the extra `dev` would keep gRPC and cryptography above their lowest versions.  The override has the ranges that users get.
-test-lowest: $(UV) ## run the tests of each library in a separate environment with the lowest allowed dependencies; TESTS=tests/page selects
-	@mkdir -p $(VENV)/lowest
-	@grep -oE '(grpcio-tools|cryptography)>=[^"]*' pyproject.toml >$(VENV)/lowest/override.txt
-	@$(RESOLVE) $(VENV)/lowest/$(LOCK) --upgrade --resolution lowest-direct --override $(VENV)/lowest/override.txt
-	@exec $(MAKE) --no-print-directory test-all VENV=$(VENV)/lowest LOCK=$(VENV)/lowest/$(LOCK) TESTS="$(or $(TESTS),$(IN_WORKERS) $(LIBRARY_TESTS))"
-
-upgrade: $(UV) ## lock the newest allowed versions; try them first with `make test-newest`
+upgrade: $(UV) ## lock the newest allowed versions; try them first with `make test-with PROGRAM=newest`
 	@$(RESOLVE) $(LOCK) --upgrade
 
 ##@ Measure, release and clean up

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-full, test-newest, soak]
+        target: [test-full, test-with PROGRAM=newest, soak]
     runs-on: ubuntu-latest
     timeout-minutes: 240
     # The same container as in ci.yml.
@@ -26,7 +26,8 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/weekly "$TARGET"
+      # Without quotes, because a target may have a variable.
+      - run: .ci/weekly $TARGET
         env:
           TARGET: ${{ matrix.target }}
       - name: Keep the output of the soak's failures

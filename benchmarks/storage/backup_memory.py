@@ -1,6 +1,6 @@
 """The peak memory of `distlog backup` with 1 GiB, for each provider of buckets.
 
-It needs the servers of `make test-stores`, and runs in a network namespace of its own.
+It needs the servers of `make test-with PROGRAM=stores`, and runs in a network namespace of its own.
 """
 
 import re

@@ -1,4 +1,6 @@
-"""Distributed Kafka Connect and Debezium at three real nodes: `make test-applications`.
+"""Distributed Kafka Connect and Debezium at three real nodes.
+
+`make test-with PROGRAM=applications` runs this.
 
 A worker has no local state: its connectors and their positions are in compacted topics.
 """

@@ -1,4 +1,6 @@
-"""`distlog mirror` moves from a real Kafka broker to three real nodes: `make test-applications`.
+"""`distlog mirror` moves from a real Kafka broker to three real nodes.
+
+`make test-with PROGRAM=applications` runs this.
 
 The tests share the broker and the nodes.  Each has its own topics and groups.
 """

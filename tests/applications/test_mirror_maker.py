@@ -1,4 +1,6 @@
-"""MirrorMaker copies a real Kafka to three real nodes: `make test-applications`.
+"""MirrorMaker copies a real Kafka to three real nodes.
+
+`make test-with PROGRAM=applications` runs this.
 
 The settings are those of docs/reference/workarounds.md.
 """

@@ -1,4 +1,6 @@
-"""Stream processors count words at three real nodes: `make test-applications`.
+"""Stream processors count words at three real nodes.
+
+`make test-with PROGRAM=applications` runs this.
 
 Each program has the arguments ADDRESSES STATE_DIRECTORY GUARANTEE.  It reads the topic `words`, and
 writes each word with its new count to `counts`.  Its group is `counter`.

@@ -1,4 +1,6 @@
-"""Clients in other languages, and old clients, work at three real nodes: `make test-clients`.
+"""Clients in other languages, and old clients, work at three real nodes.
+
+`make test-with PROGRAM=clients` runs this.
 
 Each client has a program with the arguments ADDRESS PASSWORD NAME COMMAND.
 It logs in as alice by SCRAM; NAME is the topic and the group.

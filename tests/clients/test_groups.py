@@ -1,4 +1,6 @@
-"""Other clients bear the answers about groups that librdkafka needs: `make test-clients`.
+"""Other clients bear the answers about groups that librdkafka needs.
+
+`make test-with PROGRAM=clients` runs this.
 
 monitor    for each line of stdin, print the group's state and its offset in partition 0
 """

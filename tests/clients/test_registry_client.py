@@ -1,4 +1,7 @@
-"""franz-go's client of the schema registry works at a follower: `make test-clients`."""
+"""franz-go's client of the schema registry works at a follower.
+
+`make test-with PROGRAM=clients` runs this.
+"""
 
 import asyncio
 import subprocess

@@ -1,4 +1,6 @@
-"""Four clients work on three shards through kills, freezes and cut links: `make test-clients`.
+"""Four clients work on three shards through kills, freezes and cut links.
+
+`make test-with PROGRAM=clients` runs this.
 
 Each program knows only the last shard's addresses, and does three things at once:
 

@@ -1,4 +1,6 @@
-"""Share groups of Java, its tools and franz-go, while the leader dies: `make test-clients`.
+"""Share groups of Java, its tools and franz-go, while the leader dies.
+
+`make test-with PROGRAM=clients` runs this.
 
 work     in the group that has the topic's name, reject the job `bad`, renew `slow` for 5 s, and
          accept all other jobs.  Print `got JOB DELIVERY_COUNT` for each job, and `done JOB` after

@@ -1,4 +1,6 @@
-"""Five clients write and read with short-lived tokens: `make test-clients`.
+"""Five clients write and read with short-lived tokens.
+
+`make test-with PROGRAM=clients` runs this.
 
 Meanwhile the issuer changes its key, and goes down.
 

@@ -53,16 +53,16 @@ def write_journals(directory: Path, seed: int) -> None:
         await wait_for_leader(cluster)
         load = Load(cluster, pause_s=0.01)
         working = asyncio.ensure_future(load.run())
-        await asyncio.sleep(cluster.random.uniform(0.5, 3.0))
+        await cluster.loop.pass_time(cluster.random.uniform(0.5, 3.0))
         leader = cluster.leader()
         lagging, other = followers(cluster)
         lagging.kill()
-        await asyncio.sleep(cluster.random.uniform(0.2, 3.0))
+        await cluster.loop.pass_time(cluster.random.uniform(0.2, 3.0))
         await load.stop(working)
         other.kill()
         tail = Block.from_kafka(kafka_batch([b"tail"]))
         log_of(leader).writes.propose_append(DEFAULT, tail).cancel()
-        await asyncio.sleep(0.05)
+        await cluster.loop.pass_time(0.05)
         assert leader.replica.journal.last_index > leader.replica.raft.commit_index
         leader.crash()
         save_cluster(cluster, directory)
@@ -88,7 +88,7 @@ def write_spare(directory: Path) -> None:
         await cluster["n4"].stop()
         for name in THREE:
             await upgrade(cluster, name)
-            await asyncio.sleep(3.0)
+            await cluster.loop.pass_time(3.0)
         assert cluster.leader().replica.state_machine.level == RELEASES[LAST_RELEASE].level
         await cluster.stop_all()
         save_cluster(cluster, directory)

@@ -1,4 +1,6 @@
-"""`make test-linearizable`: Porcupine judges what clients saw at three real nodes under faults.
+"""Porcupine judges what clients saw at three real nodes under faults.
+
+`make test-with PROGRAM=porcupine` runs only this.
 
     clients.py --calls.py--> three nodes <-- faults.py
         |

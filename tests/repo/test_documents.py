@@ -75,6 +75,8 @@ def test_mentioned_make_targets_exist(page: Path) -> None:
     text = page.read_text("utf-8")
     quoted = " ".join([*commands_of_code(text), *re.findall(r"`([^`\n]*)`", text)])
     assert set(MAKE.findall(quoted)) - make_targets() == set()
+    programs = re.findall(r"test-with PROGRAM=(?!python3)(\w+)", quoted)
+    assert {f"with-{each}" for each in programs} - make_targets() == set()
 
 
 @pytest.mark.parametrize(
@@ -107,7 +109,7 @@ def test_ci_runs_the_commands_of_the_readme() -> None:
     script = (ROOT / ".ci" / "run").read_text("utf-8")
     contributing = (ROOT / "docs" / "change" / "contributing.md").read_text("utf-8")
     targets = re.findall(r"^step make ([a-z-]+)", script, re.MULTILINE)
-    assert targets == ["check", "check-page", "test", "test-rest", "test-python", "test-stores"]
+    assert targets == ["check", "check-page", "test", "test-ci", "test-with", "test-with"]
     assert "\nmake test " in readme
     assert all(re.search(rf"^make {each} .* CI", contributing, re.MULTILINE) for each in targets)
 

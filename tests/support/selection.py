@@ -1,4 +1,4 @@
-"""Decides which target runs a test: `make test`, `make test-rest`, or only `make test-full`.
+"""Decides which target runs a test: `make test`, `make test-ci`, or only `make test-full`.
 
 Each worker imports every file that pytest collects.  So `-m quick` enters only the folders with
 quick tests, and leaves out a file whose tests are all slow.
@@ -15,16 +15,21 @@ import pytest
 from tests.support.sample import DIVISOR
 
 MARKERS = (
-    "quick: runs in `make test`, and not in `make test-rest`; set automatically",
-    "slow: a unit test of over a second; `make test` and `make test-python` leave it out",
+    "quick: runs in `make test`; set automatically",
+    "slow: a unit test of over a second, which `make test` and CI's second Python leave out",
     "full: runs in `make test-full`, and not in CI",
     "sampled: a long test of which CI runs a fixed quarter of the cases; the others are `full`",
 )
+# The core: the path of a record from a client to the disks and back.
 # The tests in these folders are quick, unless they are marked `slow` or `full`.
 QUICK_FOLDERS = (
     "tests/replication/",
+    "tests/unit/client/consuming/",
+    "tests/unit/client/producing/",
+    "tests/unit/client/transport/",
     "tests/unit/cluster/",
     "tests/unit/records/",
+    "tests/unit/server/grpc/",
     "tests/unit/state/",
     "tests/unit/storage/",
 )

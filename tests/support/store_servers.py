@@ -1,4 +1,4 @@
-"""`make test-stores`: start SeaweedFS and Azurite, and run the tests of stores for each provider.
+"""`make test-with PROGRAM=stores`: test each provider of stores at SeaweedFS or Azurite.
 
 The servers and the tests run in a network namespace that has only loopback.  SeaweedFS opens ports
 on all addresses, and no client library must reach a cloud or its metadata service.

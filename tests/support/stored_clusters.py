@@ -5,7 +5,6 @@ the sizes of the disks, and the history that `Watch` has seen.  So Raft's invari
 between the two clusters.
 """
 
-import asyncio
 import json
 import tempfile
 from collections.abc import Awaitable, Callable
@@ -55,7 +54,7 @@ async def load_cluster(cluster: SimulatedCluster, directory: Path) -> None:
         _load_folder(disk, "data", directory / name)
         cluster[name].disk = disk
     cluster.watch.resume(described["history"])
-    await asyncio.sleep(described["time_s"] - cluster.loop.time())
+    await cluster.loop.pass_time(described["time_s"] - cluster.loop.time())
 
 
 def _load_folder(disk: SimulatedDisk, folder: str, directory: Path) -> None:

@@ -1,6 +1,6 @@
-"""Object stores for tests: directories, or prefixes in the buckets of `make test-stores`.
+"""Object stores for tests: directories, or prefixes in the buckets of local servers.
 
-`make test-stores` runs every test that takes the fixture `store_url`, once for each provider.
+`make test-with PROGRAM=stores` runs each test that takes `store_url`, once for each provider.
 """
 
 import base64
@@ -14,7 +14,7 @@ from distlog.base.disk import RealDisk
 from distlog.base.object_store.interface import ObjectStore
 from distlog.base.object_store.urls import open_store
 
-# Set only in the network namespace of `make test-stores`: the scheme of `store_url`.
+# Set only in the network namespace of `make test-with PROGRAM=stores`: the scheme of `store_url`.
 SCHEME_VARIABLE = "TEST_STORE_SCHEME"
 BUCKET = "tests"
 ACCOUNT = "account"
@@ -41,8 +41,8 @@ def s3_url(endpoint: str, bucket: str = BUCKET) -> str:
 
 
 def bucket_url(scheme: str, bucket: str = "", endpoint: str = "") -> str:
-    """Return the URL of a new prefix, by default at a server of `make test-stores`."""
-    assert is_isolated(), "use `make test-stores`, so that no library reaches a metadata service"
+    """Return the URL of a new prefix, by default at a server of `make test-with PROGRAM=stores`."""
+    assert is_isolated(), "use `make test-with PROGRAM=stores`, which reaches no metadata service"
     bucket = bucket or (OPEN_BUCKET if scheme == "gs" else BUCKET)
     account = f"account={ACCOUNT}&" if scheme == "az" else ""
     endpoint = endpoint or ENDPOINTS[scheme]

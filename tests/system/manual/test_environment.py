@@ -74,7 +74,7 @@ def test_only_a_bare_pytest_selects_the_quick_tests(run_pytest):
     bare = run_pytest(files)
     assert bare.returncode == 0
     assert " 1 passed" in bare.stdout
-    assert "make test-rest" in bare.stdout
+    assert "make test-ci" in bare.stdout
     assert " 2 passed" in run_pytest({}, "tests").stdout
 
 
@@ -117,13 +117,13 @@ def test_ci_ends_with_the_names_of_failed_tests(run_pytest, tmp_path):
     (tmp_path / ".ci").mkdir()
     shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
     (tmp_path / ".ci" / "install").write_text("NEWEST_PYTHON=python")
-    failing = f"test-rest:\n\t{sys.executable} -m pytest --numprocesses 1 tests\n"
+    failing = f"test-ci:\n\t{sys.executable} -m pytest --numprocesses 1 tests\n"
     (tmp_path / "Makefile").write_text(f"{failing}.DEFAULT:\n\t@true\n")
     done = subprocess.run(
         [tmp_path / ".ci" / "run"], env=without_pytest_variables(), capture_output=True, text=True
     )
     assert done.returncode != 0
-    assert done.stdout.endswith(f" s  in all\nfailed step: make test-rest\n{names}")
+    assert done.stdout.endswith(f" s  in all\nfailed step: make test-ci WITHOUT=quick\n{names}")
 
 
 def without_pytest_variables():

@@ -1,4 +1,4 @@
-"""Tests for `make test-stores` on Azurite: credentials, permissions, and Azure's own errors."""
+"""Tests for `make test-with PROGRAM=stores` on Azurite: credentials, permissions and errors."""
 
 import base64
 from urllib.parse import urlsplit

@@ -1,4 +1,4 @@
-"""Tests for `make test-stores` with Google's client, at SeaweedFS and at a double."""
+"""Tests for `make test-with PROGRAM=stores` with Google's client, at SeaweedFS and at a double."""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""Tests for `make test-stores` on SeaweedFS."""
+"""Tests for `make test-with PROGRAM=stores` on SeaweedFS."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The drill of `make test-s3`, with default settings.
+"""The drill of `make test-with PROGRAM=s3`, with default settings.
 
 It writes 2 GiB to a tiered topic, takes a backup that lasts over a minute, prunes, and restores
 from S3 to S3.

@@ -1,6 +1,6 @@
 """The contract of object stores, their URLs and their errors.
 
-`make test-stores` runs the tests with `store_url` for each provider.
+`make test-with PROGRAM=stores` runs the tests with `store_url` for each provider.
 """
 
 import errno

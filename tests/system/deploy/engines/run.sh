@@ -1,5 +1,5 @@
 #!/bin/bash
-# `make test-deploy`: run the manual's commands on real engines.      PYTHON=... run.sh DIRECTORY [SCENARIO...]
+# `make test-with PROGRAM=deploy`: run the manual's commands on real engines.      PYTHON=... run.sh DIRECTORY [SCENARIO...]
 #
 # DIRECTORY keeps the engines, Docker's build cache and the logs.  Each scenario runs in a sandbox of its own (sandbox.sh).
 set -euo pipefail
