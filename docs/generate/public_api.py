@@ -69,27 +69,7 @@ INTERNAL = {
         "shard",
         "was_lost",
     },
-    "Producer": {
-        "check_room",
-        "check_working",
-        "drop",
-        "forked",
-        "give",
-        "give_many",
-        "give_up",
-        "handle",
-        "hurry",
-        "intake",
-        "is_abandoned",
-        "oldest_serial",
-        "pipeline",
-        "stored_failure",
-        "take",
-        "take_batch",
-        "take_rows",
-        "warn_of_losses",
-        "withdraw",
-    },
+    "Producer": {"admission", "pipeline", "session"},
 }
 # Parameters that only distlog passes.  `*given` holds the positional arguments of overloads.
 INTERNAL_PARAMETERS = {"self", "cls", "is_in_loop", "given"}

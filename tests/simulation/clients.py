@@ -6,9 +6,14 @@ Each client records only its responses in a `History`.
 import asyncio
 from random import Random
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import open_identity
+from distlog.client.producing.pipeline import Pipeline
 from distlog.client.producing.producer import Producer
+from distlog.client.producing.session import ProducerSession
 from distlog.client.producing.single_records import SingleRecords
+from distlog.client.producing.window import BatchLimits
+from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.client.transport.attempts import Deadline
 from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, OffsetOutOfRange, OutcomeUnknown
@@ -65,14 +70,17 @@ class Clients:
         random = self._random()
         routing = self._routing(number)
         identity = await open_identity(routing, 0, Deadline(WAIT_MAX_S))
-        producer = Producer(
+        pipeline = Pipeline(
             routing,
             "",
-            identity.producer_id,
-            identity.epoch,
+            identity,
+            (CONTROLLER,),
+            UnacknowledgedRecords(),
             delivery_timeout_s=WAIT_MAX_S,
             answer_timeout_s=1.0,
+            limits=BatchLimits(),
         )
+        producer = Producer(ProducerSession(pipeline))
         sent = self._history.sent.setdefault(number, [])
         while not self._stopping.is_set():
             for _ in range(random.randint(1, 8)):

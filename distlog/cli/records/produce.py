@@ -514,7 +514,7 @@ async def feed(
     reader = reader_of(namespace)
     try:
         if namespace.format == "parquet":
-            await producer.take_rows(counted(parquet_records(file, namespace), summary))
+            await producer.admission.take_rows(counted(parquet_records(file, namespace), summary))
         else:
             async with aclosing(lines_of(file, namespace)) as read:
                 async for lines in read:
@@ -522,9 +522,9 @@ async def feed(
                     if reader is None:
                         await producer.produce_many(lines)
                     else:
-                        await producer.take_rows(reader.records(lines))
+                        await producer.admission.take_rows(reader.records(lines))
                 if reader is not None:
-                    await producer.take_rows(reader.end())
+                    await producer.admission.take_rows(reader.end())
     except ProducerStopped:
         # `flush` raises the error.
         pass

@@ -153,7 +153,7 @@ async def write_frame(producer: Producer, frame: Any, roles: Roles, encoding: En
     runs = await asyncio.to_thread(checked_runs)
     try:
         while run := await asyncio.to_thread(next, runs, None):
-            await producer.take_rows(zip(*run, strict=True))
+            await producer.admission.take_rows(zip(*run, strict=True))
         await producer.flush()
     except Exception as error:
         if producer.failure is None:

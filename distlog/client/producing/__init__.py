@@ -1,12 +1,14 @@
 """Writes records: in a producer's pipeline, one at a time, or as a transaction.
 
-    SyncProducer --> Intake --+
-                              v
-                          Producer --> Pipeline --> a Window and a Sender for each shard
-                              |            |             '--> Pages --> the futures
-                              +------------+--> UnacknowledgedRecords (`results/`)
+    Producer -----> Admission --+
+                        v       v
+    SyncProducer --> Intake --> Accumulator --> a Window and a Sender for each shard: the Pipeline
+                        |                          |        '--> Pages --> the futures
+                        '--------------------------+--> UnacknowledgedRecords (`results/`)
 
-    producer, intake      take records from the program; `partitioning` chooses their partitions
+    producer, session     the program's handle; the task that delivers, the flushes and the ends
+    admission, intake     take the records of calls in order; queue the records of any thread
+    accumulator           puts records into windows; `partitioning` chooses their partitions
     lines                 keep the order of the calls that must wait
     window, sender        cut blocks, number them, and send them again after a broken stream
     pipeline, opening     get the producer's identity, and decide what a failure means
@@ -23,14 +25,14 @@ A producer's record has these states:
            |                    |             |           |
            '--------------------+-------------+-----------+--> failed
 
-A producer ends in one of five ways:
+A producer's session ends in one of five ways:
 
     method    caller                            flushes   records that may be lost
     close     the program                       fully     raise their error
     abort     the program                       no        only fail their futures
     give_up   a `with` block, on an exception   briefly   are logged
     drop      `give_up`, or a closing client    no        are logged
-    _abandon  the end of its `handle`           fully     are raised by the client's `close`
+    abandon   the end of its handle             fully     are raised by the client's `close`
 
 The client's event loop owns all state.  Other threads only add to an intake, use pages, read the
 backlog, and note received failures, turned-down calls and the ends of inputs.  Signal handlers may

@@ -13,13 +13,14 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Mapping
 from itertools import islice
 
-from distlog.client.arguments import key_of
 from distlog.records.partitions import partition_of_key
 
 # So many calls wake together.  They run in order, and so share one turn of the event loop.
 WAKE_COUNT = 256
 # By the serial at which a call began: the future that wakes it; None if it has not slept.
 Line = OrderedDict[int, asyncio.Future[None] | None]
+# The shard of each partition; empty if all have the same.
+Shards = Mapping[int, object]
 
 
 class Lines:
@@ -27,43 +28,42 @@ class Lines:
 
     def __init__(self, on_leave: Callable[[], None]) -> None:
         self._on_leave = on_leave
-        # The number of calls in all lines.
+        # The number of calls in all lines, and the memory that their records will take, in bytes.
         self.count = 0
+        self.size = 0
         self._lines: defaultdict[object, Line] = defaultdict(OrderedDict)
         # Names the line of each partition; empty if there is only one line.  It stays the same
         # while calls wait, so that no call gets ahead because its partition has moved.
-        self._shards: Mapping[int, object] = {}
+        self._shards: Shards = {}
 
     @property
     def oldest_serial(self) -> float:
         """The serial of the call that has waited longest; infinite if there is none."""
-        return min((next(iter(line)) for line in self._lines.values() if line), default=math.inf)
+        return min([next(iter(line)) for line in self._lines.values() if line], default=math.inf)
 
     def join(
-        self, serial: int, key: bytes | None, partition: int | None, shards: Mapping[int, object]
+        self, serial: int, key: bytes | None, partition: int | None, size: int, shards: Shards
     ) -> Ticket:
-        """Put a call at the end of its record's line.
-
-        Args:
-            shards: The present shard of each partition; empty if all have the same.
-        """
+        """Put a call at the end of its record's line."""
         if not self.count:
             self._shards = shards
         line = self.line_of(key, partition)
         line[serial] = None
         self.count += 1
-        return Ticket(self, line, serial)
+        self.size += size
+        return Ticket(self, line, serial, size)
 
     def line_of(self, key: bytes | None, partition: int | None) -> Line:
         if not self._shards or (key is None and partition is None):
             return self._lines[None]
         if partition is None:
-            partition = partition_of_key(key_of(key) or b"", len(self._shards))
+            partition = partition_of_key(key or b"", len(self._shards))
         return self._lines[self._shards.get(partition)]
 
-    def leave(self, line: Line, serial: int) -> None:
+    def leave(self, line: Line, serial: int, size: int) -> None:
         del line[serial]
         self.count -= 1
+        self.size -= size
         self._on_leave()
         first = next(iter(line.values()), None)
         if first is not None and not first.done():
@@ -79,18 +79,19 @@ class Lines:
 class Ticket:
     """Stands for a call in its line.  As a context manager, it leaves the line at the end."""
 
-    __slots__ = ("_line", "_lines", "serial")
+    __slots__ = ("_line", "_lines", "_size", "serial")
 
-    def __init__(self, lines: Lines, line: Line, serial: int) -> None:
+    def __init__(self, lines: Lines, line: Line, serial: int, size: int) -> None:
         self._lines = lines
         self._line = line
+        self._size = size
         self.serial = serial
 
     def __enter__(self) -> Ticket:
         return self
 
     def __exit__(self, *_exception: object) -> None:
-        self._lines.leave(self._line, self.serial)
+        self._lines.leave(self._line, self.serial, self._size)
 
     @property
     def is_first(self) -> bool:

@@ -160,7 +160,7 @@ async def outcomes_of(client, topic, records, policy, is_import):
     futures = [producer.produce_nowait(**record) for record in records]
     outcomes = await asyncio.gather(*futures, return_exceptions=True)
     await producer.abort()
-    assert producer.oldest_serial == float("inf")
+    assert producer.pipeline.serials.oldest == float("inf")
     written = [
         (record["value"] or b"", record.get("key"))
         for record, outcome in zip(records, outcomes, strict=True)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from distlog.client.producing.producer import YIELD_INTERVAL_S
+from distlog.client.producing.admission import YIELD_INTERVAL_S
 from distlog.errors import TopicNotFound
 from tests.simulation.shards.python_clients import any_client, values_in
 from tests.support.running import run_by
@@ -102,12 +102,17 @@ async def test_small_blocks_cost_no_turn_each(cluster):
         assert (await values_in(client, ""))[2:] == VALUES
 
 
+@pytest.mark.parametrize("task_count", [2, len(VALUES)])
 @two_shards
-async def test_lines_of_several_shards_take_few_turns(shards):
+async def test_lines_of_several_shards_take_few_turns(shards, *, task_count):
+    async def write(values):
+        for value in values:
+            await producer.produce(value, key=value)
+
     async with any_client(shards, 0) as client:
         await client.create_topic("t", partition_count=2, shards=[0, 1])
         async with producer_due_to_yield(client, "t") as producer, busy_loop(STEPS_S[0]) as turns:
-            await asyncio.gather(*(producer.produce(value, key=value) for value in VALUES))
+            await asyncio.gather(*(write(VALUES[n::task_count]) for n in range(task_count)))
         assert turns.count < 50
         assert len(await values_in(client, "t")) == 2 + len(VALUES)
 

@@ -1,6 +1,7 @@
 """A producer takes records in the order in which its calls begin, also if they must wait."""
 
 import asyncio
+import gc
 from collections import defaultdict
 from contextlib import suppress
 from itertools import chain, count
@@ -9,8 +10,8 @@ from operator import itemgetter
 import pytest
 
 from distlog import NewRecord, partition_of
+from distlog.client.producing.admission import YIELD_INTERVAL_S
 from distlog.client.producing.lines import Lines
-from distlog.client.producing.producer import YIELD_INTERVAL_S
 from distlog.client.producing.sender import Sender
 from distlog.errors import Overloaded
 from tests.simulation.shards.python_clients import any_client, values_in
@@ -87,7 +88,7 @@ async def write_in_tight_loops(cluster):
                 await producer.produce_batch([NewRecord(value, key=key)])
             else:
                 futures[number] = await producer.produce(value, key=key)
-            assert window.cost + producer.intake.size < memory_size + 150_000
+            assert window.cost + producer.admission.intake.size < memory_size + 150_000
 
     has_keys = random.random() < 0.7
     memory_size = random.choice((100_000, 1 << 25))
@@ -111,21 +112,71 @@ def test_tight_loops_keep_their_order(seed):
     simulated(write_in_tight_loops, ("a",), seed=seed)
 
 
-@one_node
-async def test_tight_loops_rarely_take_turns(cluster, *, monkeypatch):
+async def flood_cancel_and_drop(shards):
+    random = shards.random
+    numbers = count()
+    taken = []
+
+    async def write(producer):
+        while (number := next(numbers)) < 1200:
+            value = value_of(number, random.choices((10, 3000), (20, 1))[0])
+            future = await producer.produce(value, key=b"%d" % random.randrange(9))
+            taken.append(number)
+            if random.random() < 0.01:
+                future.cancel()
+            if random.random() < 0.01:
+                # This may hit a call that is awake already, or that has records queued behind it.
+                random.choice(writers).cancel()
+                writers.append(asyncio.create_task(write(producer)))
+
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t", partition_count=4, shards=[0, 1])
+        limits = {"batch_size": 5000, "memory_size": random.choice((8000, 1 << 25))}
+        producer = await client.producer("t", **limits)
+        session = producer.session
+        shards[1].kill_all()
+        writers = [asyncio.create_task(write(producer)) for _ in range(4)]
+        del producer
+        await asyncio.sleep(1)
+        await shards.restart_all()
+        while not all(writer.done() for writer in writers):
+            await asyncio.wait(writers)
+        assert not any(writer.exception() for writer in writers if not writer.cancelled())
+        # A cancelled task keeps the frames that refer to the producer.
+        writers.clear()
+        gc.collect()
+        await asyncio.wait([session._task], timeout=60)
+        assert session.is_closed
+        records = [record async for record in client.consume("t", end="latest")]
+    stored = sorted((record.partition, record.offset, int(record.value)) for record in records)
+    assert stored == sorted(stored, key=itemgetter(0, 2))
+    assert sorted(number for *_, number in stored) == sorted(taken)
+    assert len(taken) > 1100
+
+
+@pytest.mark.seeds(40, sample=2)
+def test_dropped_producer_writes_exactly_the_calls_that_returned(seed):
+    sharded(flood_cancel_and_drop, 2, seed=seed, node_count=1)
+
+
+@pytest.mark.parametrize("topic_shards", [[0], [0, 1]], ids=["one shard", "two shards"])
+@two_shards
+async def test_tight_loops_rarely_take_turns(shards, *, topic_shards, monkeypatch):
     def join_counted(*arguments):
         turns.append(None)
         return join(*arguments)
 
     async def write():
         for number in range(5000):
-            await producer.produce(value_of(number))
+            await producer.produce(value_of(number), key=b"%d" % number)
 
     turns = []
     join = Lines.join
     monkeypatch.setattr(Lines, "join", join_counted)
-    async with client_of(cluster) as client, client.producer() as producer:
-        await asyncio.gather(write(), write())
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t", partition_count=4, shards=topic_shards)
+        async with client.producer("t", batch_size=100_000) as producer:
+            await asyncio.gather(write(), write())
     assert 0 < len(turns) < 500
 
 
@@ -169,14 +220,18 @@ async def test_queued_record_may_use_the_whole_memory(cluster):
         assert list(map(int, await values_in(client, ""))) == list(range(10))
 
 
+# After a batch, the first call waits only to yield, so later ones could queue their records.
+@pytest.mark.parametrize("has_batch", [False, True])
 @two_shards
-async def test_calls_for_a_dead_shard_hold_up_no_others(shards):
+async def test_calls_for_a_dead_shard_hold_up_no_others(shards, *, has_batch):
     async with any_client(shards, 0) as client:
         await client.create_topic("t", partition_count=2, shards=[0, 1])
         placed = (await client.describe_topic("t")).partitions
         working, dead = (each.partition for each in sorted(placed, key=lambda each: each.shard))
         producer = await client.producer("t", memory_size=2000)
         shards[1].kill_all()
+        if has_batch:
+            await producer.produce_batch([b""], partition=dead)
         waiting = asyncio.gather(*(producer.produce(bytes(100), partition=dead) for _ in range(50)))
         await asyncio.sleep(0.1)
         async with asyncio.timeout(1):

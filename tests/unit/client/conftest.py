@@ -15,7 +15,7 @@ from tests.unit.client.empty_logs import EMPTY_LOGS, open_empty_log
 @pytest.fixture(autouse=True)
 def no_timed_yields(monkeypatch):
     """Otherwise a pause of the machine sends a block in the middle of a test's records."""
-    monkeypatch.setattr("distlog.client.producing.producer.YIELD_INTERVAL_S", math.inf)
+    monkeypatch.setattr("distlog.client.producing.admission.YIELD_INTERVAL_S", math.inf)
 
 
 @pytest.fixture(scope="module")

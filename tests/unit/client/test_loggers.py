@@ -24,7 +24,7 @@ LOGGERS = {
         "process.closer",
         "process.child_exit",
         "producing.pipeline",
-        "producing.producer",
+        "producing.session",
     ],
     "queues": ["queues.slots", "queues.session"],
     "routing": ["transport.login", "transport.routing"],

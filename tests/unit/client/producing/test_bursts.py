@@ -11,11 +11,17 @@ from types import SimpleNamespace
 import pytest
 
 import distlog
+from distlog.client.producing.accumulator import encode
+from distlog.client.producing.admission import Admission
+from distlog.client.producing.identities import ProducerIdentity
 from distlog.client.producing.intake import ITEM_COST
 from distlog.client.producing.pages import Page
+from distlog.client.producing.pipeline import Pipeline
 from distlog.client.producing.producer import Producer
 from distlog.client.producing.sender import Sender
+from distlog.client.producing.session import ProducerSession
 from distlog.client.producing.window import ALONE_SIZE_MIN, BatchLimits, Window
+from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.errors import (
     InvalidRequest,
     PartitionNotFound,
@@ -43,7 +49,15 @@ def producer_with(limits, partition_count):
     """Return a producer that sends nothing, as long as its caller does not yield."""
     routing = SimpleNamespace(shard=0, of_shard=lambda _: routing)
     shards = [0] * partition_count
-    return Producer(routing, "t", 1, 0, delivery_timeout_s=1, limits=limits, shards=shards)
+    options = {"delivery_timeout_s": 1, "answer_timeout_s": 1, "limits": limits}
+    backlog = UnacknowledgedRecords()
+    pipeline = Pipeline(routing, "t", ProducerIdentity(1, 0), shards, backlog, **options)
+    return Producer(ProducerSession(pipeline))
+
+
+def give(producer, **fields):
+    """Queue a record as the thread of a `SyncProducer` does."""
+    producer.admission.intake.give(encode(**RECORD | fields), Page(), may_wait=False)
 
 
 def random_records(random):
@@ -71,7 +85,7 @@ def state_of(producer):
     plain = {name: value for name, value in vars(window).items() if isinstance(value, int | set)}
     return (
         plain,
-        producer.oldest_serial,
+        producer.session.oldest_serial,
         list(window._open),
         [each.request for each in window._blocks],
         [(each.number, each.size, each.records, each.serials, each.converted) for each in blocks],
@@ -89,9 +103,9 @@ async def test_burst_makes_the_same_blocks(seed, monkeypatch):
     for _ in range(3):
         for record in random_records(random):
             singly.produce_nowait(**record)
-            together.give(**record, sink=Page())
-        while together.intake.items:
-            together.intake.take_ready()
+            give(together, **record)
+        while together.admission.intake.items:
+            together.admission.intake.take_ready()
         assert state_of(together) == state_of(singly)
         if random.random() < 0.5:
             for producer in singly, together:
@@ -111,12 +125,12 @@ async def test_rows_make_the_same_blocks(seed, monkeypatch):
     monkeypatch.setattr(Window, "is_full", False)
     monkeypatch.setattr(Window, "room", 1 << 30)
     monkeypatch.setattr(Sender, "let_send", never_yield)
-    monkeypatch.setattr(Producer, "_yield", never_yield)
+    monkeypatch.setattr(Admission, "_yield", never_yield)
     records = random_records(random) + random_records(random)
     for record in records:
         singly.produce_nowait(**record)
     fields = itemgetter("value", "key", "headers", "timestamp_ms", "partition")
-    await together.take_rows(map(fields, records))
+    await together.admission.take_rows(map(fields, records))
     # A call that joins a line uses up a serial, so only the requests are equal.
     for producer in singly, together:
         producer.pipeline.windows[0].cut()
@@ -140,7 +154,7 @@ async def test_only_rows_before_a_refused_one_are_written(row, error, tmp_path):
         await log.create_topic("t", partition_count=2, configs={"max.message.bytes": 2000})
         async with log.producer("t") as producer:
             with pytest.raises(error):
-                await producer.take_rows([*rows, row, *rows])
+                await producer.admission.take_rows([*rows, row, *rows])
         values = [record.value async for record in log.consume("t", end="latest")]
         assert values == [value for value, *_ in rows]
 
@@ -148,12 +162,13 @@ async def test_only_rows_before_a_refused_one_are_written(row, error, tmp_path):
 async def test_rows_wait_at_the_memory_limit():
     producer = producer_with(BatchLimits(memory_size_max=50_000), 3)
     (window,) = producer.pipeline.windows
-    producer._yield_at = math.inf
-    taking = producer.take_rows((b"", b"%d" % number, (), None, None) for number in count())
+    taking = producer.admission.take_rows(
+        (b"", b"%d" % number, (), None, None) for number in count()
+    )
     # Only up to its first wait, so that the producer sends nothing.
     taking.send(None)
     assert 50_000 <= window.cost < 50_150
-    assert not producer.intake.items
+    assert not producer.admission.intake.items
     taking.close()
     await stop(producer)
 
@@ -163,24 +178,24 @@ async def test_burst_ends_with_the_record_that_fills_the_window(record_count_max
     producer = producer_with(BatchLimits(1 << 20, record_count_max, 50_000), 3)
     (window,) = producer.pipeline.windows
     for number in range(1000):
-        producer.give(**RECORD | {"key": b"%d" % number}, sink=Page())
+        give(producer, key=b"%d" % number)
     for _ in range(1000):
-        producer.intake.take_ready()
+        producer.admission.intake.take_ready()
     assert 50_000 <= window.cost < 50_150
     await stop(producer)
 
 
 async def test_intake_counts_records_that_arrive_during_a_pop():
     def switch_threads(frame, event, _argument):
-        if event == "c_return" and frame.f_code.co_name == "pop":
-            producer.give(**RECORD, sink=Page())
+        if event == "c_return" and frame.f_code.co_name == "_pop":
+            give(producer)
 
     producer = producer_with(BatchLimits(), 1)
-    intake = producer.intake
-    producer.give(**RECORD, sink=Page())
+    intake = producer.admission.intake
+    give(producer)
     sys.setprofile(switch_threads)
     try:
-        intake.pop(1)
+        intake._pop(1)
     finally:
         sys.setprofile(None)
     assert intake.size == len(intake.items) * ITEM_COST > 0
@@ -193,19 +208,19 @@ async def test_interrupted_burst_takes_each_record_once():
         (window,) = producer.pipeline.windows
         window.adaptive_limit.batch_size = 45
         # Python ignores what `Signal` raises while it closes a generator.
-        producer._turns.choices = lambda *_: iter(())
+        producer.admission.accumulator._turns.choices = lambda *_: iter(())
         for number in range(12):
-            producer.give(**RECORD | {"key": b"%d" % number}, sink=Page())
+            give(producer, key=b"%d" % number)
         try:
-            signal.call(producer.intake.take_ready)
+            signal.call(producer.admission.intake.take_ready)
         except TimeoutError:
-            producer.intake.take_ready()
+            producer.admission.intake.take_ready()
         else:
             assert signal.left_count >= 0, "the program's exception was swallowed"
         window.cut()
         state = state_of(producer)
         await stop(producer)
-        return state, producer.oldest_serial
+        return state, producer.session.oldest_serial
 
     expected = await state_after(Signal(math.inf))
     for number in count():
@@ -215,16 +230,15 @@ async def test_interrupted_burst_takes_each_record_once():
             break
 
 
-async def test_busy_producer_queues_records_that_cannot_be_cancelled():
-    producer = producer_with(BatchLimits(), 3)
+async def test_record_behind_a_waiting_call_cannot_be_cancelled():
+    producer = producer_with(BatchLimits(), 1)
     (window,) = producer.pipeline.windows
-    producer._yield_at = float("inf")
-    futures = [await producer.produce(b"v", key=b"%d" % number) for number in range(200)]
-    assert producer.intake.items
-    futures[-1].cancel()
-    # This call must not count against the smaller limit of the intake.
-    producer.produce_nowait(b"v")
-    assert (len(window), producer.intake.items) == (201, [])
+    with producer.admission._join_line(None, None, 1):
+        futures = [await producer.produce(b"%d" % number) for number in range(3)]
+        futures[1].cancel()
+        assert not len(window)
+    producer.produce_nowait(b"3")
+    assert window._open[0].records == [b"0", b"1", b"2", b"3"]
     await stop(producer)
 
 
@@ -242,8 +256,9 @@ async def test_cancelled_record_behind_a_lookup_is_withdrawn(tmp_path):
 async def test_records_behind_a_lookup_begin_no_bursts():
     producer = producer_with(BatchLimits(), 3)
     bursts = []
-    partitions_of = producer._partitions_of
-    producer._partitions_of = lambda items: bursts.append(items) or partitions_of(items)
+    accumulator = producer.admission.accumulator
+    choose_all = accumulator.choose_all
+    accumulator.choose_all = lambda items: bursts.append(items) or choose_all(items)
     producer.produce_nowait(b"v", partition=3)
     for number in range(100):
         producer.produce_nowait(b"v", key=b"%d" % number)
@@ -257,21 +272,21 @@ async def test_record_that_meets_the_end_is_turned_down(end):
     def end_then_number():
         # The event loop acts after another thread has checked the producer, and before it appends.
         if end == "close":
-            producer._cancel_task()
+            producer.session._cancel_task()
         else:
             producer.pipeline.stop(TopicNotFound("t"))
         return 1
 
     producer = producer_with(BatchLimits(), 1)
-    producer.intake._next_serial = end_then_number
+    producer.admission.intake._next_serial = end_then_number
     with pytest.raises(ProducerStopped):
-        producer.give(**RECORD, sink=Page())
+        give(producer)
     await stop(producer)
-    (turned_down,) = producer._backlog.losses
+    (turned_down,) = producer.pipeline.backlog.losses
     assert turned_down.received_at < math.inf
 
 
 async def stop(*producers):
     for producer in producers:
-        producer._cancel_task()
+        producer.session._cancel_task()
     await asyncio.gather(*(producer.abort() for producer in producers))

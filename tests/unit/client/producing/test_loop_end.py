@@ -18,7 +18,7 @@ from tests.support.fake_cluster import FakeCluster
 @pytest.mark.parametrize("has_block", [False, True])
 def test_background_task_writes_its_records(distlog, has_block, cancels_first, monkeypatch):
     # A busy machine may pause between the two cancellations.
-    for module in "results.backlog", "producing.producer":
+    for module in "results.backlog", "producing.session":
         monkeypatch.setattr(f"distlog.client.{module}.SAME_STOP_S", 60)
 
     async def work(taken):

@@ -267,7 +267,7 @@ async def test_wrong_record_count_is_reported() -> None:
 
 async def test_slow_caller_that_never_waits_still_sends(monkeypatch: pytest.MonkeyPatch) -> None:
     # As if the program blocked its event loop before each record.
-    monkeypatch.setattr("distlog.client.producing.producer.YIELD_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.client.producing.admission.YIELD_INTERVAL_S", 0)
     async with FakeCluster() as cluster, client_of(cluster) as client:
         producer = await client.producer(batch_record_count=10**6)
         first = await producer.produce(b"")

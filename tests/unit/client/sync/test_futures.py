@@ -209,7 +209,7 @@ def test_stop_is_complete_after_result(log):
     first, *_ = (producer.produce(b"a") for _ in range(2000))
     with pytest.raises(TopicNotFound):
         first.result()
-    assert producer._producer.oldest_serial == float("inf")
+    assert producer._producer.session.oldest_serial == float("inf")
 
 
 def test_callbacks_keep_order_and_context(log, distlog, monkeypatch):
