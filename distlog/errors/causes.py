@@ -1,4 +1,4 @@
-"""The values of the field `cause` of InvalidRequest, NotAuthorized and UpgradeNeeded.
+"""The values of the field `cause` of InvalidRequest and NotAuthorized.
 
 An error has a cause only if code must tell it from the other errors of its class.  Nodes send these
 values, so they never change.  They are plain strings, so that older versions can unpickle an error.
@@ -44,18 +44,12 @@ COLUMN_NOT_WRITABLE = "column_not_writable"
 # A topic lacks Celery's settings, and the client may not change it.
 CORRECTION_NOT_AUTHORIZED = "correction_not_authorized"
 
-# --- UpgradeNeeded --------------------------------------------------------------------------------
+# --- NotAuthorized --------------------------------------------------------------------------------
 
-# All members that the error names are disconnected.  No node gives this cause any more.
-MEMBERS_NOT_CONNECTED = "members_not_connected"
+# The node has no rules, and lacks the policy file that protects its cluster.
+POLICY_FILE_MISSING = "policy_file_missing"
 
 
 def has_cause(error: BaseException | None, cause: str) -> bool:
     """Tell whether an error of any class has one of the causes above."""
     return getattr(error, "cause", None) == cause
-
-
-# --- NotAuthorized --------------------------------------------------------------------------------
-
-# The node has no rules, and lacks the policy file that protects its cluster.
-POLICY_FILE_MISSING = "policy_file_missing"
