@@ -7,6 +7,7 @@ value that deletes least.
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from distlog.base.config_names import COMPACTION_LAG_MAX, KEY_INDEX
 from distlog.errors import InvalidRequest
 from distlog.server.common.limits import TOPIC_RECORD_SIZE_MAX
 from distlog.server.common.topic_configs import CONFIGS, INT_MAX, NO_LIMIT, ClusterFacts, change_of
@@ -14,7 +15,6 @@ from distlog.state.configs import (
     CLEANUP_POLICY,
     COMPACT,
     GROWS_FOR_DEAD_LETTERS,
-    KEY_INDEX,
     LONG_MAX,
     TAKES_DEAD_LETTERS,
     TIMESTAMP_AFTER,
@@ -28,7 +28,6 @@ from distlog.state.settings import TopicDefaults
 
 TOMBSTONE_RETENTION = "delete.retention.ms"
 MIN_LAG = "min.compaction.lag.ms"
-MAX_LAG = "max.compaction.lag.ms"
 RECORD_SIZE = "max.message.bytes"
 # The settings that a mirror topic takes from its source, each with the value that deletes and
 # refuses least.  The other settings describe Kafka's files.
@@ -38,7 +37,7 @@ COPIED_CONFIGS = {
     GROWS_FOR_DEAD_LETTERS: "true",
     KEY_INDEX: "false",
     TAKES_DEAD_LETTERS: "true",
-    MAX_LAG: NO_LIMIT,
+    COMPACTION_LAG_MAX: NO_LIMIT,
     RECORD_SIZE: str(INT_MAX),
     TIMESTAMP_AFTER: NO_LIMIT,
     TIMESTAMP_BEFORE: NO_LIMIT,
@@ -91,9 +90,9 @@ def settings_of(configs: Mapping[str, str], chosen: Mapping[str, str]) -> Mirror
         followed[name] = COPIED_CONFIGS[name] if translated is None else translated
         if translated is None and name not in chosen:
             notes.append(f"{name}={value} has no equivalent here, so it is {followed[name]!r}")
-    if int(followed.get(MIN_LAG, 0)) > int(followed.get(MAX_LAG, LONG_MAX)):
-        followed[MAX_LAG] = followed[MIN_LAG]
-        notes.append(f"{MAX_LAG} is raised to {MIN_LAG}, which is {followed[MIN_LAG]}")
+    if int(followed.get(MIN_LAG, 0)) > int(followed.get(COMPACTION_LAG_MAX, LONG_MAX)):
+        followed[COMPACTION_LAG_MAX] = followed[MIN_LAG]
+        notes.append(f"{COMPACTION_LAG_MAX} is raised to {MIN_LAG}, which is {followed[MIN_LAG]}")
     if chosen.get(KEY_INDEX, "false").strip().lower() != "false":
         notes.append(f"--set {KEY_INDEX} is left out: only a source with that index checks keys")
         chosen = {name: value for name, value in chosen.items() if name != KEY_INDEX}

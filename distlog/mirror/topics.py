@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from distlog.base.config_names import KEY_INDEX
 from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, TopicRange
@@ -45,7 +46,6 @@ from distlog.mirror.values import (
 from distlog.records.kafka.header import ATTRIBUTES, CONTROL, HEADER, LAST_DELTA, RECORD_COUNT
 from distlog.records.partitions import TopicPartition
 from distlog.state.configs import (
-    KEY_INDEX,
     MIRROR_BEHIND,
     MIRROR_SOURCE,
     MIRROR_SYNCED,

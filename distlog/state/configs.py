@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
+from distlog.base.config_names import COMPACTION_LAG_MAX, KEY_INDEX
+
 # The limit on the encoded size of all configs of one topic, and of one change.
 # The limit is part of the replicated format.
 CONFIGS_SIZE_MAX = 4096
@@ -31,7 +33,7 @@ SEGMENT_AGE = "segment.ms"
 COMPACTION_CONFIGS = {
     "delete_retention_ms": "delete.retention.ms",
     "min_lag_ms": "min.compaction.lag.ms",
-    "max_lag_ms": "max.compaction.lag.ms",
+    "max_lag_ms": COMPACTION_LAG_MAX,
     "dirty_ratio": "min.cleanable.dirty.ratio",
     "segment_ms": SEGMENT_AGE,
 }
@@ -39,7 +41,6 @@ REMOTE_STORAGE = "remote.storage.enable"
 TAKES_DEAD_LETTERS = "errors.deadletterqueue.group.enable"
 # Whether the cluster may add a partition on each shard that has a dead letter for the topic.
 GROWS_FOR_DEAD_LETTERS = "distlog.dead.letters.grow.enable"
-KEY_INDEX = "distlog.key.index.enable"
 # How the keys of a compacted topic are placed (cluster/keys/placement.py).  No client lists this
 # config, because tools would remove or copy it.  An operator can only set ANY_PARTITIONER.
 KEY_PARTITIONER = "distlog.key.partitioner"

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from distlog.base.config_names import COMPACTION_LAG_MAX
 from distlog.base.display import printable, size_text, time_text
 from distlog.base.shard_roles import data_shards_in
 from distlog.cli.admin.moves import add_move, run_moves
@@ -67,7 +68,6 @@ SEGMENT_RECORD_COUNT_RANGE = range(16, (16 << 20) + 1)
 USUAL = "usual"
 NODE_DEFAULT = ", unless the nodes have another default"
 POLICIES = ("delete", "compact", "compact,delete", "delete,compact")
-COMPACTION_LAG_MAX = "max.compaction.lag.ms"
 # The settings that can free space, by the client's names and by Kafka's.
 LIMITS = {"retention_size", "retention_age_ms", "retention.bytes", "retention.ms", "cleanup.policy"}
 # The flag of each changeable setting, by the client's name for it.

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
 
+from distlog.base.config_names import KEY_INDEX
 from distlog.base.runtime import Worker
 from distlog.base.tasks import Tasks
 from distlog.cluster.keys.runs import ROW_SIZE, KeyIndex, run_of_one, runs_of
@@ -16,7 +17,6 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.replica import Replica
 from distlog.errors import DistlogError, InvalidRequest, KeyIndexFull, causes
 from distlog.records.partitions import TopicPartition
-from distlog.state.configs import KEY_INDEX
 from distlog.state.topics import Partition
 
 # One step reads about this many bytes, which holds up the event loop for a few milliseconds.

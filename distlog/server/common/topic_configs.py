@@ -19,6 +19,7 @@ from enum import IntEnum
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from distlog.base.config_names import KEY_INDEX
 from distlog.errors import InvalidRequest, causes
 from distlog.state.configs import (
     ANY_PARTITIONER,
@@ -29,7 +30,6 @@ from distlog.state.configs import (
     CONFIGS_SIZE_MAX,
     DELETE,
     GROWS_FOR_DEAD_LETTERS,
-    KEY_INDEX,
     KEY_PARTITIONER,
     LOCAL_RETENTION_AGE,
     LOCAL_RETENTION_SIZE,

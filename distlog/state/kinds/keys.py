@@ -4,11 +4,11 @@ Invariant: every record with a key in an indexed topic is in that key's partitio
 checks each append, and these rules exclude all other ways to a misplaced record.
 """
 
+from distlog.base.config_names import KEY_INDEX
 from distlog.base.levels import KEYS_LEVEL
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
 from distlog.state.configs import (
     CONFIGS_SIZE_MAX,
-    KEY_INDEX,
     KEY_PARTITIONER,
     MURMUR2,
     REMOTE_STORAGE,

@@ -14,6 +14,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.login import login_metadata
+from distlog.base.config_names import KEY_INDEX
 from distlog.cluster.groups.group_offsets import NewOffset
 from distlog.cluster.reads.status import SegmentLimits
 from distlog.errors import GroupNotFound, QueueNotFound, TopicExists
@@ -32,7 +33,7 @@ from distlog.server.grpc.handling import context as contexts
 from distlog.server.grpc.services import Services
 from distlog.server.kafka.listen import KafkaListener
 from distlog.server.kafka.steps.topic_ids import find_uuid
-from distlog.state.configs import KEY_INDEX, TopicConfigs
+from distlog.state.configs import TopicConfigs
 from distlog.state.settings import TopicSettings
 from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
 from tests.fuzz.flood.grpc_requests import INDEXED_TOPIC, METHODS, MIRROR_TOPIC, grpc_messages

@@ -3,11 +3,11 @@
 import asyncio
 
 from distlog import partition_of_key
+from distlog.base.config_names import KEY_INDEX
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
-from distlog.state.configs import KEY_INDEX
 from distlog.state.transaction_commands import Participant, TransactionalProducer
 from tests.support.kafka_batches import kafka_batch
 

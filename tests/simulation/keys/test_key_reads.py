@@ -8,6 +8,7 @@ from itertools import pairwise
 import pytest
 
 from distlog import partition_of
+from distlog.base.config_names import KEY_INDEX
 from distlog.cluster.keys import indexes, reads, runs
 from distlog.cluster.reads import topic_reads
 from distlog.errors import (
@@ -21,7 +22,6 @@ from distlog.errors import (
     TransactionOpen,
 )
 from distlog.records.partitions import TopicPartition
-from distlog.state.configs import KEY_INDEX
 from tests.simulation.keys.keyed import (
     EAGER,
     INDEXED,

@@ -2,8 +2,8 @@
 
 import pytest
 
+from distlog.base.config_names import KEY_INDEX
 from distlog.errors import InvalidRequest
-from distlog.state.configs import KEY_INDEX
 from distlog.state.configuration import CLUSTER_ID_LENGTH
 from tests.simulation.keys.keyed import INDEXED, key_in, values
 from tests.simulation.mirror.fake_source import Stored, simulated

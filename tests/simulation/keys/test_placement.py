@@ -5,16 +5,11 @@ from dataclasses import replace
 
 import pytest
 
+from distlog.base.config_names import KEY_INDEX
 from distlog.errors import InvalidRequest, UpgradeNeeded
 from distlog.records.kafka.refusals import KeyMisplaced
 from distlog.state.commands import AddPartitions, ProducerStamp
-from distlog.state.configs import (
-    KEY_INDEX,
-    KEY_PARTITIONER,
-    MIRROR_SOURCE,
-    REMOTE_STORAGE,
-    TAKES_DEAD_LETTERS,
-)
+from distlog.state.configs import KEY_PARTITIONER, MIRROR_SOURCE, REMOTE_STORAGE, TAKES_DEAD_LETTERS
 from distlog.state.settings import SettingsChange, TopicDefaults
 from distlog.storage.retention import KEEP_ALL, Retention
 from tests.simulation.keys.keyed import EAGER, INDEXED, kafka_write, key_in, values

@@ -5,11 +5,12 @@ import asyncio
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.config_names import KEY_INDEX
 from distlog.errors import InvalidRequest, TopicNotFound
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.server.grpc.log.joined_records import RECORD_COUNT_MAX, JoinedRecords
-from distlog.state.configs import KEY_INDEX, TopicConfigs
+from distlog.state.configs import TopicConfigs
 from distlog.state.machine import DEFAULT_LIMITS
 from distlog.state.settings import TopicSettings
 from tests.support.one_node import one_node

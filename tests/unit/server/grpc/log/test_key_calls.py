@@ -6,13 +6,14 @@ from contextlib import suppress
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.config_names import KEY_INDEX
 from distlog.base.levels import KEYS_LEVEL
 from distlog.errors import NoLeader, Overloaded
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.handling.context import CallIn, Origin
 from distlog.server.grpc.handling.read_budget import ReadBudget
 from distlog.server.grpc.log.key_calls import KeyCalls
-from distlog.state.configs import KEY_INDEX, TopicConfigs
+from distlog.state.configs import TopicConfigs
 from distlog.state.settings import TopicSettings
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.keys.keyed import kafka_write
