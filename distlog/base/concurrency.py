@@ -1,11 +1,11 @@
 """Awaits a function for many items, a few at a time."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection
 
 
 async def map_concurrently[Item, Result](
-    function: Callable[[Item], Awaitable[Result]], items: Sequence[Item], count_max: int
+    function: Callable[[Item], Awaitable[Result]], items: Collection[Item], count_max: int
 ) -> list[Result]:
     """Return the result for each item, with up to `count_max` calls running at a time.
 

@@ -8,10 +8,11 @@ Kafka's consumers would skip to the end by default.  A group gets out of range i
 
 from collections.abc import Collection
 
+from distlog.base.concurrency import map_concurrently
 from distlog.client import Client, TopicRange
 from distlog.errors import DistlogError
 from distlog.mirror import target
-from distlog.mirror.concurrency import for_each
+from distlog.mirror.concurrency import RUNNING_COUNT_MAX
 from distlog.mirror.report import MirrorReport
 from distlog.records.partitions import TopicPartition
 from distlog.state.configs import DELETE
@@ -59,7 +60,8 @@ async def move_groups_into_range(
     except DistlogError as error:
         return [f"groups {RISK}: {error}"]
     idle = [each for each in groups if not each.member_count]
-    await for_each([each.name for each in idle if trimmed.keys() & each.topics], move)
+    names = [each.name for each in idle if trimmed.keys() & each.topics]
+    await map_concurrently(move, names, RUNNING_COUNT_MAX)
     return failures
 
 

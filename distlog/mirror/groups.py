@@ -6,12 +6,13 @@ import shlex
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from distlog.base.concurrency import map_concurrently
 from distlog.base.display import names_text
 from distlog.base.runtime import Clock
 from distlog.client import Client
 from distlog.errors import DistlogError, GroupNotEmpty
 from distlog.mirror import target
-from distlog.mirror.concurrency import for_each
+from distlog.mirror.concurrency import RUNNING_COUNT_MAX
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.topics import TopicCopier
 from distlog.mirror.values import GroupPosition, MirrorOptions, SourceGroup, SourceGroups
@@ -99,7 +100,7 @@ class GroupCopier:
                 elif earlier and earlier.there == copies[name].there and not group.has_members:
                     self._announce(name, copies[name])
 
-        await for_each(sorted(found.groups), copy_group)
+        await map_concurrently(copy_group, sorted(found.groups), RUNNING_COUNT_MAX)
         self.copies = copies
         # A group whose round has failed is still further here.
         unknown = self.rewound - copies.keys() if found.failures else set()

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Sequence
 
 from distlog.api.log.v1.log_pb2 import QueueSummary
+from distlog.base.concurrency import map_concurrently
 from distlog.base.derived_topics import DEAD_ENDING
 from distlog.base.display import count_text, names_text, time_text
 from distlog.base.runtime import Clock
@@ -11,7 +12,7 @@ from distlog.client import Client, TopicRange
 from distlog.client.topic_admin import list_available
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.mirror import obstacles, target
-from distlog.mirror.concurrency import for_each
+from distlog.mirror.concurrency import RUNNING_COUNT_MAX
 from distlog.mirror.group_range import move_groups_into_range
 from distlog.mirror.groups import (
     NO_GROUPS,
@@ -220,7 +221,7 @@ class Promotion:
             if topics := await groups.skipped_topics(name):
                 reasons.append(rewound_text(name, topics))
 
-        await for_each(groups.copies, check)
+        await map_concurrently(check, groups.copies, RUNNING_COUNT_MAX)
         return sorted(reasons)
 
     def _list_groups(self, groups: SourceGroups) -> None:
@@ -369,7 +370,7 @@ async def _promote_topics(
         else:
             report.say(f"topic {name}: writable; its partitions end at {' '.join(map(str, ends))}")
 
-    await for_each(topics, promote)
+    await map_concurrently(promote, topics, RUNNING_COUNT_MAX)
     # The standby has placed the topics by itself, so a queue's may be on different shards.
     for queue in await _queues_in(client, topics):
         if queue.dead_letter_risk:

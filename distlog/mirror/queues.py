@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.concurrency import map_concurrently
 from distlog.base.display import names_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, TopicRange
@@ -22,7 +23,7 @@ from distlog.errors import (
     causes,
 )
 from distlog.mirror import target
-from distlog.mirror.concurrency import for_each
+from distlog.mirror.concurrency import RUNNING_COUNT_MAX
 from distlog.mirror.groups import RECHECK_INTERVAL_S
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.topics import TopicCopier
@@ -95,7 +96,7 @@ class QueueCopier:
             except DistlogError as error:
                 found.failures.append(_not_copied_text(name, error))
 
-        await for_each(sorted(found.queues), copy_queue)
+        await map_concurrently(copy_queue, sorted(found.queues), RUNNING_COUNT_MAX)
         copied = {name: found.queues[name] for name in copies if not copies[name].is_refused}
         if names := sorted(copied.keys() - self.copied.keys()):
             self._report.say(f"queues that follow the source: {names_text(names)}")

@@ -7,10 +7,11 @@ of Kafka's share groups, and the target may refuse the copy of another distlog's
 import shlex
 from collections.abc import Iterable, Mapping, Set
 
+from distlog.base.concurrency import map_concurrently
 from distlog.client import Client
 from distlog.errors import GroupNotFound
 from distlog.mirror import obstacles
-from distlog.mirror.concurrency import for_each
+from distlog.mirror.concurrency import RUNNING_COUNT_MAX
 from distlog.mirror.queues import REFUSALS
 from distlog.mirror.values import SourceTopic
 from distlog.state.queues.settings import START
@@ -41,7 +42,7 @@ async def unplaced_share_groups(
         if not has_positions and queue.configs.get(START) != "earliest":
             unplaced.append(name)
 
-    await for_each(share_groups, check)
+    await map_concurrently(check, share_groups, RUNNING_COUNT_MAX)
     return sorted(unplaced)
 
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from distlog.base.concurrency import map_concurrently
 from distlog.base.config_names import KEY_INDEX
 from distlog.base.display import count_text
 from distlog.base.runtime import Clock
@@ -24,7 +25,7 @@ from distlog.client import Client, TopicRange
 from distlog.client.topic_admin import list_available
 from distlog.errors import InvalidRequest, causes
 from distlog.mirror import obstacles, target
-from distlog.mirror.concurrency import for_each, together
+from distlog.mirror.concurrency import RUNNING_COUNT_MAX, together
 from distlog.mirror.report import MirrorReport
 from distlog.mirror.settings import (
     COPIED_CONFIGS,
@@ -163,7 +164,7 @@ class TopicCopier:
             found = await self._source.topics(self._options)
         except FAILURES:
             # A cluster may return from an outage with other records.
-            await for_each(list(self.copies), self._drop)
+            await map_concurrently(self._drop, list(self.copies), RUNNING_COUNT_MAX)
             # The library's log would grow for as long as nobody reads.
             await self._reader.read({})
             raise
@@ -193,7 +194,7 @@ class TopicCopier:
                 async with self._guarding(source.name):
                     await self._follow(source, now_ms)
 
-        await for_each(found.topics.values(), follow)
+        await map_concurrently(follow, found.topics.values(), RUNNING_COUNT_MAX)
 
     def _is_intact(self, name: str, here: TopicRange | None) -> bool:
         """Tell whether the target still has all that was copied to it."""
@@ -347,11 +348,11 @@ class TopicCopier:
         parts: list[ReadBatches] = []
         while self._clock.monotonic() < until:
             next_parts: list[ReadBatches] = []
-            appending = partial(for_each, parts, self._append)
+            appending = partial(map_concurrently, self._append, parts, RUNNING_COUNT_MAX)
             await together(appending, partial(self._read_into, next_parts))
             parts = next_parts
-        await for_each(parts, self._append)
-        await for_each(list(self.copies.values()), self._note_caught_up)
+        await map_concurrently(self._append, parts, RUNNING_COUNT_MAX)
+        await map_concurrently(self._note_caught_up, list(self.copies.values()), RUNNING_COUNT_MAX)
 
     async def _read_into(self, parts: list[ReadBatches]) -> None:
         reading = await self._reader.read({name: copy.source for name, copy in self.copies.items()})
