@@ -36,10 +36,12 @@ def log_failure(error: BaseException) -> None:
     asyncio.get_running_loop().call_exception_handler({"message": FAILURE, "exception": error})
 
 
-def incident(error: BaseException, log: logging.Logger, incident_id: str) -> InternalError:
+def incident(
+    error: BaseException | None, log: logging.Logger, incident_id: str, method: str = ""
+) -> InternalError:
     """Log a bug that a request has met, and return the answer to that request."""
-    text = "internal error: please report it, with the lines below incident_id=%s"
-    log.error(text, incident_id, exc_info=error)
+    text = "internal error: please report it, with the lines below incident_id=%s%s"
+    log.error(text, incident_id, f" method={method}" if method else "", exc_info=error)
     return InternalError(incident_id)
 
 

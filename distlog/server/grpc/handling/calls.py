@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import logging
 import re
+import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -26,7 +27,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from distlog.api.status import CODES, ErrorStatus, status_of
 from distlog.base.histogram import DURATIONS_S, Histogram
-from distlog.base.tasks import INCIDENT_ID_SIZE
+from distlog.base.tasks import INCIDENT_ID_SIZE, incident
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S
 from distlog.cluster.replica.time_left import TIME_LEFT
@@ -287,12 +288,7 @@ class Calls:
     def internal_error(self, method: str) -> InternalError:
         """Log the error that is being handled as a bug, and return the error for the client."""
         incident_id = self._random_bytes(INCIDENT_ID_SIZE).hex()
-        logger.exception(
-            "internal error: please report it, with the lines below incident_id=%s method=%s",
-            incident_id,
-            method,
-        )
-        return InternalError(incident_id=incident_id)
+        return incident(sys.exception(), logger, incident_id, method)
 
 
 async def refuse_unknown_method(_request: bytes | None, context: Context) -> NoReturn:
