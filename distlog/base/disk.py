@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import NamedTuple, Protocol
 
+from distlog.base.display import os_problem
 from distlog.base.threads import run_in_threads
 from distlog.errors import (
     DataDirectoryInUse,
@@ -647,7 +648,7 @@ def sync_failure(path: str, error: OSError) -> DiskFailed:
 
 
 def _failure(operation: str, path: str, error: OSError) -> DiskFailed:
-    problem = error.strerror or str(error)
+    problem = os_problem(error)
     remedy = REMEDIES.get(error.errno or 0, "")
     if not remedy and operation.startswith("sync"):
         remedy = SYNC_REMEDY

@@ -62,3 +62,12 @@ def duration_text(milliseconds: float) -> str:
             return f"{milliseconds / size_ms:.0f} {unit}"
     seconds = f"{milliseconds / 1000:.0f}"
     return "1 second" if seconds == "1" else f"{seconds} seconds"
+
+
+def os_problem(error: BaseException, otherwise: str = "") -> str:
+    """Return the operating system's words for an error, without its number and its path.
+
+    For any other error, return `otherwise`, or the error's own text if that is empty.  Give
+    `otherwise` if that text could quote a secret.
+    """
+    return getattr(error, "strerror", None) or otherwise or str(error)

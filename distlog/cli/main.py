@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from distlog.base.display import os_problem
 from distlog.base.version import __version__
 from distlog.cli.common.arguments import CommandParser, late
 from distlog.cli.common.signals import EXIT_INTERRUPTED, TerminationFlag, exit_on_signals
@@ -193,7 +194,7 @@ def reported(arguments: Sequence[str]) -> int:
     except OSError as error:
         abandon_stdout()
         what = f"{error.filename}: " if error.filename else ""
-        print_error(f"{what}{error.strerror or error}")
+        print_error(f"{what}{os_problem(error)}")
         return EXIT_FAILED
     except Exception as error:
         report_mistake(error)

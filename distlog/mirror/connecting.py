@@ -18,7 +18,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
 
 from distlog.base.addresses import PORT_MAX
-from distlog.base.display import names_text, printable
+from distlog.base.display import names_text, os_problem, printable
 from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.mirror.properties import (
     CONFIG_FLAG,
@@ -364,7 +364,7 @@ def _file_problem(properties: Mapping[str, str], key: str) -> str:
         # Opening a named pipe must not wait for its writer.
         os.close(os.open(properties[key], os.O_RDONLY | os.O_NONBLOCK))
     except (OSError, ValueError) as error:
-        return f"{getattr(error, 'strerror', error)}{_escape_hint(properties, key)}"
+        return f"{os_problem(error)}{_escape_hint(properties, key)}"
     return ""
 
 

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from functools import partial
 
 from distlog.api.login import TOKEN_SIZE_MAX
+from distlog.base.display import os_problem
 from distlog.client.transport.login import RENEWAL_PART, seconds_left
 from distlog.errors import ConfigurationInvalid
 
@@ -77,7 +78,7 @@ class TokenCommand:
         except subprocess.TimeoutExpired:
             problem = f"did not end within {self._timeout_s:g} s: run it yourself to see why"
         except (OSError, ValueError) as error:
-            cause = error.strerror if isinstance(error, OSError) else error
+            cause = os_problem(error)
             problem = f"cannot be started ({cause}): give a program and its arguments, or sh -c '…'"
         else:
             if len(output) > TOKEN_SIZE_MAX:

@@ -24,6 +24,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from distlog.base.display import os_problem
 from distlog.base.runtime import Clock, Worker
 from distlog.base.tasks import Tasks
 from distlog.base.token_bucket import TokenBucket
@@ -163,7 +164,7 @@ class AuditLog:
             logger.error(
                 "cannot write the audit log, and the node continues without it: free space or "
                 "correct its directory problem=%s",
-                error.strerror or error,
+                os_problem(error),
             )
 
     def _succeeded(self, count: int) -> None:

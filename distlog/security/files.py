@@ -5,6 +5,7 @@ import stat
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from distlog.base.display import os_problem
 from distlog.errors import ConfigurationInvalid
 
 # A certificate chain has a few KiB.  The file with all authorities of a machine has a few hundred.
@@ -45,7 +46,7 @@ def read_whole(files: FileReader, flag: str, path: str) -> FileContent:
     try:
         content = files.read(path)
     except (OSError, ValueError) as error:
-        problem = getattr(error, "strerror", None) or "this is not a path"
+        problem = os_problem(error, "this is not a path")
         raise ConfigurationInvalid(flag, f"{path} cannot be read: {problem}") from None
     if len(content.data) > FILE_SIZE_MAX:
         raise ConfigurationInvalid(flag, f"{path} is larger than {FILE_SIZE_MAX} bytes")

@@ -8,6 +8,7 @@ import os
 import stat
 import sys
 
+from distlog.base.display import os_problem
 from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid
 
@@ -64,7 +65,7 @@ def read_password(flag: str, path: str) -> str:
                 data = file.read(PASSWORD_SIZE_MAX)
         text = decode_text(data).rstrip("\r\n")
     except (OSError, ValueError) as error:
-        problem = getattr(error, "strerror", None) or "it is not plain text"
+        problem = os_problem(error, "it is not plain text")
         raise ConfigurationInvalid(flag, f"{path} cannot be read: {problem}") from None
     if mode & stat.S_IROTH:
         raise ConfigurationInvalid(flag, f"every user may read {path}: chmod 600 {path}")
@@ -86,7 +87,7 @@ def read_secret(flag: str, path: str) -> str:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             text = decode_text(file.read(SECRET_SIZE_MAX)).strip()
     except (OSError, ValueError) as error:
-        problem = getattr(error, "strerror", None) or "it is not plain text"
+        problem = os_problem(error, "it is not plain text")
         raise ConfigurationInvalid(flag, f"{path} cannot be read: {problem}") from None
     if mode & 0o077:
         raise ConfigurationInvalid(

@@ -13,6 +13,7 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from distlog.base.addresses import far_end_text
+from distlog.base.display import os_problem
 from distlog.base.runtime import Clock, Network
 from distlog.base.tasks import Tasks
 from distlog.base.throttle import Throttle
@@ -458,5 +459,5 @@ def failure_of(error: OSError) -> tuple[str, str]:
         return REASONS.get(reason, (OTHER, reason.lower().replace("_", " ")))
     if isinstance(error, TimeoutError) or HANDSHAKE_TIMEOUT in str(error):
         return LATE, "the TLS handshake took too long"
-    problem = error.strerror or str(error)
+    problem = os_problem(error)
     return CLOSED, problem or "the other end closed the connection during the TLS handshake"

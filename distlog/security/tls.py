@@ -21,6 +21,7 @@ from typing import cast
 import grpc
 from cryptography.x509 import load_pem_x509_certificates
 
+from distlog.base.display import os_problem
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
@@ -352,9 +353,7 @@ class Credentials:
             context.load_cert_chain(self._paths.cert, self._paths.key, lambda: "")
         except (OSError, ValueError) as error:
             # ssl.SSLError is an OSError.
-            problem = (
-                getattr(error, "reason", None) or getattr(error, "strerror", None) or "unknown"
-            )
+            problem = getattr(error, "reason", None) or os_problem(error, "unknown")
             raise ConfigurationInvalid(
                 CERT, f"{self._paths.cert} cannot be used: {str(problem).lower().replace('_', ' ')}"
             ) from None

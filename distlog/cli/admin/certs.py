@@ -19,6 +19,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from distlog.base.display import os_problem
 from distlog.errors import ConfigurationInvalid
 from distlog.node.config.kinds import parse_node_id
 from distlog.security.issue import Authority, IssuedCertificate, general_name, subject_name
@@ -181,7 +182,7 @@ def authority_in(directory: Path, begin: datetime, day_count: int) -> Authority:
     try:
         authority = Authority.from_pem(certificate.read_bytes(), key.read_bytes())
     except (OSError, ValueError, TypeError) as error:
-        problem = getattr(error, "strerror", None) or "distlog did not make this authority"
+        problem = os_problem(error, "distlog did not make this authority")
         raise ConfigurationInvalid(
             str(certificate), f"and its key cannot be used: {problem}; choose another directory"
         ) from None

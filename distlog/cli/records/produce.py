@@ -43,6 +43,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
+from distlog.base.display import os_problem
 from distlog.cli.common.arguments import (
     add_partition_argument,
     add_server_argument,
@@ -453,7 +454,7 @@ async def produce_conditionally(
     except DistlogError as error:
         problem = error
     except OSError as error:
-        problem = InvalidInput("the input", f"cannot be read: {error.strerror or error}")
+        problem = InvalidInput("the input", f"cannot be read: {os_problem(error)}")
     finally:
         count = summary.records
         summary.duration_s = round(loop.time() - started, 3)
@@ -531,7 +532,7 @@ async def feed(
     except DistlogError as error:
         problem = error
     except OSError as error:
-        problem = InvalidInput("the input", f"cannot be read: {error.strerror or error}")
+        problem = InvalidInput("the input", f"cannot be read: {os_problem(error)}")
     try:
         await producer.flush()
     except DistlogError as error:

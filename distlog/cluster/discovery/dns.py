@@ -16,6 +16,7 @@ from random import Random
 from typing import Protocol
 
 from distlog.base.addresses import address_text
+from distlog.base.display import os_problem
 from distlog.base.runtime import Clock
 from distlog.base.tasks import Tasks
 from distlog.cluster.discovery.gossip_table import check_readable
@@ -166,7 +167,7 @@ class DnsDiscovery(DiscoveryBase):
         except TimeoutError:
             return self._log_throttled("the name was not resolved in time")
         except OSError as error:
-            return self._log_throttled(f"the name cannot be resolved: {error.strerror or error}")
+            return self._log_throttled(f"the name cannot be resolved: {os_problem(error)}")
         hosts = sorted(set(hosts))
         if not hosts:
             return self._log_throttled("the name has no address")

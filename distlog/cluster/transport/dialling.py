@@ -11,6 +11,7 @@ from collections.abc import Callable
 from random import Random
 
 from distlog.base.backoff import Backoff
+from distlog.base.display import os_problem
 from distlog.base.runtime import Network
 from distlog.base.tasks import Tasks, log_failure
 from distlog.cluster.transport.limits import PeerLimits
@@ -143,7 +144,7 @@ class Dialler:
                 await self._network.connect(connected, *self._address)
         # A host name that cannot be encoded is a ValueError.
         except (OSError, ValueError) as error:
-            self._fail(getattr(error, "strerror", None) or str(error) or NO_ANSWER)
+            self._fail(os_problem(error) or NO_ANSWER)
         finally:
             deadline.cancel()
 

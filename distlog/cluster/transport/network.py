@@ -16,6 +16,7 @@ from random import Random
 from typing import Any, Protocol, cast
 
 from distlog.base.addresses import address_text, far_end_text
+from distlog.base.display import os_problem
 from distlog.base.runtime import Clock, Network
 from distlog.cluster.transport.connection import (
     HEADER_SIZE,
@@ -192,7 +193,7 @@ class PeerNetwork:
         try:
             self._server = await self._network.listen(lambda: self._new_stream(None), host, port)
         except OSError as error:
-            problem = error.strerror or str(error)
+            problem = os_problem(error)
             raise AddressUnavailable(address_text(host, port), problem, "--peer-listen") from None
         self._own_id = self._identity().node_id
         for node_id in self._addresses:

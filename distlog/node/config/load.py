@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from distlog.base.addresses import is_safe_url
+from distlog.base.display import os_problem
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.texts import decode_text
 from distlog.cluster.discovery.backend import Backend
@@ -108,7 +109,7 @@ def read_file(path: str) -> dict[str, Any]:
             raise ConfigurationInvalid(path, f"has more than {show_bytes(FILE_SIZE_MAX)}")
         content = tomllib.loads(decode_text(data))
     except (OSError, ValueError, RecursionError) as error:
-        problem = getattr(error, "strerror", None) or str(error)
+        problem = os_problem(error)
         raise ConfigurationInvalid(path, f"cannot be read as a TOML file: {problem}") from error
     known = [row.name for row in SETTINGS]
     for name in content:

@@ -28,6 +28,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from distlog.base.addresses import address_text, is_loopback
+from distlog.base.display import os_problem
 from distlog.base.runtime import Network
 from distlog.errors import AddressUnavailable
 from distlog.server.common.deadlines import expire_now
@@ -103,7 +104,7 @@ class HttpServer:
         try:
             self._server = await network.listen(lambda: HttpConnection(self), host, port)
         except OSError as error:
-            problem = error.strerror or str(error)
+            problem = os_problem(error)
             raise AddressUnavailable(address_text(host, port), problem, flag) from None
         sockets: Any = getattr(self._server, "sockets", ())
         self.is_loopback = all(is_loopback(each.getsockname()[0]) for each in sockets)

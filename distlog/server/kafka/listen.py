@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from distlog.base.addresses import address_text
+from distlog.base.display import os_problem
 from distlog.base.runtime import Clock, Network, Worker
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -103,7 +104,7 @@ class KafkaListener:
         try:
             server = await network.listen(connect, name, port)
         except OSError as error:
-            problem = error.strerror or str(error)
+            problem = os_problem(error)
             address = address_text(host, port)
             raise AddressUnavailable(address, problem, "--kafka-listen") from None
         self._servers.append(server)

@@ -22,6 +22,7 @@ from random import Random
 from typing import Protocol
 
 from distlog.base.backoff import Backoff
+from distlog.base.display import os_problem
 from distlog.base.listeners import Listeners
 from distlog.base.programs import Programs, RunningProgram
 from distlog.base.runtime import Clock, Network
@@ -343,7 +344,7 @@ class ManagedAgent:
             arguments = [self._path, "agent", f"-config-file={self._configuration_path}"]
             self._running = await self._programs.start(arguments, self.output_path)
         except OSError as error:
-            problem = f"cannot be started: {error.strerror or error} ({error.filename or ''})"
+            problem = f"cannot be started: {os_problem(error)} ({error.filename or ''})"
             raise AgentFailed(problem, self.output_path) from error
         try:
             await self._wait_until_ready(self._running, address)

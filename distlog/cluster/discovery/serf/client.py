@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Self, cast
 
 from distlog.base.addresses import address_text
+from distlog.base.display import os_problem
 from distlog.base.runtime import Network
 from distlog.cluster.discovery.serf.errors import (
     AgentAnswerInvalid,
@@ -110,7 +111,7 @@ class SerfClient(asyncio.Protocol):
             client.close()
             raise AgentUnreachable(str(address), f"no connection within {timeout_s} s") from None
         except OSError as error:
-            raise AgentUnreachable(str(address), error.strerror or str(error)) from error
+            raise AgentUnreachable(str(address), os_problem(error)) from error
         try:
             await client._call("handshake", {"Version": VERSION}, timeout_s)
             if address.auth_key:
