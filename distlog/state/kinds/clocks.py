@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 
 from distlog.base.levels import CLOCK_STEPS_LEVEL
-from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.clock_steps import ROW, STEP_COUNT_MAX, ClockStep
 from distlog.state.entry import Command
-from distlog.state.kinds.kind import Codec
+from distlog.state.kinds.kind import Codec, level_too_low
 from distlog.state.results import Done
 from distlog.state.tables import State
 
@@ -31,7 +31,7 @@ SET = Codec(_encode, _decode)
 
 def check_set(state: State, command: SetClockSteps) -> DistlogError | None:
     if state.level < CLOCK_STEPS_LEVEL:
-        return UpgradeNeeded("Stored steps of clocks", "the older or absent members")
+        return level_too_low("Stored steps of clocks")
     if len(command.steps) > STEP_COUNT_MAX:
         return InvalidRequest("steps", f"more than {STEP_COUNT_MAX}")
     return None

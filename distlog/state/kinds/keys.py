@@ -6,7 +6,7 @@ checks each append, and these rules exclude all other ways to a misplaced record
 
 from distlog.base.config_names import KEY_INDEX
 from distlog.base.levels import KEYS_LEVEL
-from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.configs import (
     CONFIGS_SIZE_MAX,
     KEY_PARTITIONER,
@@ -17,6 +17,7 @@ from distlog.state.configs import (
     TopicConfigs,
     configs_size,
 )
+from distlog.state.kinds.kind import level_too_low
 from distlog.state.kinds.mirroring import is_distlog
 from distlog.state.settings import SettingsChange, TopicSettings
 from distlog.state.tables import State
@@ -28,7 +29,7 @@ def check_key_configs(state: State, configs: TopicConfigs) -> DistlogError | Non
     if not configs.has_key_index:
         return None
     if state.level < KEYS_LEVEL:
-        return UpgradeNeeded("Key indexes", "the older or absent members")
+        return level_too_low("Key indexes")
     if configs.tiering is not None:
         problem = (
             f"does not go with {REMOTE_STORAGE}, because each start would download the topic: "
