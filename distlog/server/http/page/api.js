@@ -44,6 +44,9 @@ export class Failure extends Error {
   }
 }
 
+/** @param {unknown} error */
+export const isDenial = (error) => error instanceof Failure && error.reason === "NOT_AUTHORIZED";
+
 /**
  * Return the URL of a route or a view.  Values fill its {placeholders}; the others become the query, unless they are empty.
  * Browsers and proxies rewrite a path with `..` or an encoded slash, so an unusual name goes into the query, and leaves a `-` in the path.

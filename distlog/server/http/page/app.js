@@ -6,7 +6,7 @@
 //     api, dom, format                               requests, elements, text
 
 import { accessView, loginView } from "./access.js";
-import { Failure, get, PREFIX, poll, send, url } from "./api.js";
+import { Failure, get, isDenial, PREFIX, poll, send, url } from "./api.js";
 import { clusterView, sampleCluster, shardsOf } from "./cluster.js";
 import { h, patch, svg } from "./dom.js";
 import { isUtc, setUtc } from "./format.js";
@@ -162,7 +162,7 @@ async function checkHealth() {
       : { tone: "error", text: hasShards ? `No leader in ${shardNames(leaderless)}` : "No leader" };
   } catch (error) {
     // Each further request would add a denial to the audit log.
-    const isDenied = error instanceof Failure && error.reason === "NOT_AUTHORIZED";
+    const isDenied = isDenial(error);
     if (isDenied) watchHealth(false);
     const text = error instanceof Failure && error.reason === "PROXY_LOGIN" ? "Signed out" : "No answer";
     health = { tone: "error", text: isDenied ? "" : text };

@@ -1,6 +1,6 @@
 // Finds the topics whose readers wait behind a transaction that has been open for long.
 
-import { Failure, get, poll } from "./api.js";
+import { get, isDenial, poll } from "./api.js";
 import { h } from "./dom.js";
 import { badge } from "./parts.js";
 
@@ -23,7 +23,7 @@ export function blockedMarks(signal, redraw) {
       redraw();
     } catch (error) {
       // Each further request would add a denial to the audit log.
-      if (error instanceof Failure && error.reason === "NOT_AUTHORIZED") denied.abort();
+      if (isDenial(error)) denied.abort();
     }
   };
   poll(step, AbortSignal.any([signal, denied.signal]), PAUSE_MS);

@@ -1,6 +1,6 @@
 // The unfinished jobs of a queue, with their errors.
 
-import { Failure, get, url } from "./api.js";
+import { get, isDenial, url } from "./api.js";
 import { h, harmless } from "./dom.js";
 import { bytesOf, count, duration, hex, time } from "./format.js";
 import { cancelJob, retryJob } from "./job_actions.js";
@@ -32,9 +32,6 @@ export function untilDenied(load) {
       return error;
     });
 }
-
-/** @param {Error} error */
-export const isDenial = (error) => error instanceof Failure && error.reason === "NOT_AUTHORIZED";
 
 /** @param {{topic: string, partition: number, offset: string}} record */
 export const placeOf = ({ topic, partition, offset }) => `${topic}:${partition}:${offset}`;

@@ -1,9 +1,9 @@
 // The dead letters of a queue, page by page and the newest first.
 
-import { readMerged } from "./api.js";
+import { isDenial, readMerged } from "./api.js";
 import { h } from "./dom.js";
 import { plural, time } from "./format.js";
-import { errorText, isDenial, placeOf, recordLink, untilDenied } from "./jobs.js";
+import { errorText, placeOf, recordLink, untilDenied } from "./jobs.js";
 import { action, muted, needs, problem, section, table } from "./parts.js";
 import { glimpse } from "./records.js";
 import { LETTER_HEADER, letterFact, sendAgain } from "./writing.js";
@@ -44,8 +44,7 @@ export class Letters {
   /** @param {Page | Error} page @param {Queue} queue @param {boolean} maySend */
   section(page, queue, maySend) {
     const title = "Latest dead letters";
-    if (page instanceof Error && isDenial(page))
-      return section(title, needs("consume", `the topic ${queue.dead_letter_topics.join(" or ")}`));
+    if (isDenial(page)) return section(title, needs("consume", `the topic ${queue.dead_letter_topics.join(" or ")}`));
     if (page instanceof Error) return section(title, problem(page), this.pager(queue, new Map()));
     if (!queue.dead_count) return section(title, muted("There are none."));
     const actions = (/** @type {Letter} */ { topic, partition, offset }) =>
@@ -108,7 +107,7 @@ async function findPage(queue, start, signal) {
       letters.push(...found.letters);
       if (found.next) next.set(topic, found.next);
     } catch (error) {
-      if (!(error instanceof Error && isDenial(error))) throw error;
+      if (!isDenial(error)) throw error;
       denials.push(error);
     }
   }

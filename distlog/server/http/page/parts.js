@@ -1,6 +1,6 @@
 // The parts that views are made of.
 
-import { Failure, poll } from "./api.js";
+import { Failure, isDenial, poll } from "./api.js";
 import { h, harmless, patch } from "./dom.js";
 import { count, plural } from "./format.js";
 
@@ -247,7 +247,7 @@ export function live(signal, load, draw, pauseMs) {
       } catch (error) {
         patch(notice, problem(error));
         // Each further request would add a denial to the audit log.
-        if (error instanceof Failure && error.reason === "NOT_AUTHORIZED") denied.abort();
+        if (isDenial(error)) denied.abort();
       }
       content.classList.toggle("stale", notice.hasChildNodes());
       if (!signal.aborted) redraw();
