@@ -218,8 +218,8 @@ def add_format_arguments(parser: argparse.ArgumentParser) -> None:
         type=keep_choices,
         metavar="times,partitions",
         help=(
-            "with --format json or parquet: give the records the times of the input, its "
-            "partitions, both, or none"
+            "with --format json or parquet: what the records keep of the input: 'times', "
+            "'partitions', 'times,partitions' or 'none'"
         ),
     )
     parser.add_argument(
@@ -252,7 +252,8 @@ def keep_choices(text: str) -> list[str]:
     choices = [] if text == "none" else text.split(",")
     if set(choices) <= KEPT_FIELDS.keys():
         return choices
-    raise argparse.ArgumentTypeError(f"must be times, partitions, both or none, not {text!r}")
+    problem = f"must be 'times', 'partitions', 'times,partitions' or 'none', not {text!r}"
+    raise argparse.ArgumentTypeError(problem)
 
 
 def csv_separator(text: str) -> str:

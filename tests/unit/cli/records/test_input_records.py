@@ -1,10 +1,14 @@
 """Parsing input lines into records: keys and values, and the JSON of `distlog consume`."""
 
+import argparse
+import re
+
 import pytest
 
 from distlog.cli.records import produce
 from distlog.cli.records.input_records import InputRecord, JsonReader, LineReader
 from distlog.cli.records.json_records import json_bytes, json_line, plain_json
+from distlog.cli.records.produce import keep_choices
 from distlog.client import NULL, Record
 from distlog.errors import ConfigurationInvalid, InvalidRequest
 from tests.support.commands import parsed
@@ -146,3 +150,11 @@ def test_invalid_json_record_is_reported(line: bytes, problem: str) -> None:
 def test_conflicting_flags_are_refused(arguments: tuple[str, ...]) -> None:
     with pytest.raises(ConfigurationInvalid, match=arguments[0]):
         produce.reader_of(parsed(produce, None, *arguments))
+
+
+def test_keep_takes_the_values_that_its_error_offers() -> None:
+    with pytest.raises(argparse.ArgumentTypeError) as raised:
+        keep_choices("both")
+    offered = re.findall("'(.*?)'", str(raised.value).removesuffix("not 'both'"))
+    parsed = [keep_choices(text) for text in offered]
+    assert parsed == [["times"], ["partitions"], ["times", "partitions"], []]
