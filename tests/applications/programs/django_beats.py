@@ -24,7 +24,7 @@ settings.configure(
 django.setup()
 call_command("migrate", verbosity=0)
 
-from django_celery_beat import models  # noqa: E402
+from django_celery_beat import models, schedulers  # noqa: E402
 
 app = Celery(broker=sys.argv[1])
 app.conf.update(timezone="Europe/Berlin", result_expires=None)
@@ -47,6 +47,13 @@ def run(*beats):
 def change(name, **fields):
     row, _ = models.PeriodicTask.objects.update_or_create(name=name, task=name, defaults=fields)
     return row
+
+
+def library_has_the_private_names():
+    """The scheduler overrides the first, and calls the others."""
+    assert callable(schedulers.DatabaseScheduler._get_crontab_exclude_query)
+    assert callable(schedulers.ModelEntry._unpack_fields)
+    assert callable(schedulers.ModelEntry._default_now)
 
 
 def one_off_runs_once_each_time_it_is_enabled():
@@ -159,6 +166,7 @@ def repeated_hour_repeats_no_run():
         assert run(beat) == ["autumn"]
 
 
+library_has_the_private_names()
 one_off_runs_once_each_time_it_is_enabled()
 one_off_survives_its_winner()
 interval_is_shared()

@@ -1,6 +1,8 @@
 """The flush of a real prefork pool, whose event loop the test turns by hand."""
 
+import inspect
 import os
+import re
 import signal
 from functools import partial
 from types import SimpleNamespace
@@ -10,7 +12,7 @@ from billiard import get_context
 from celery.concurrency.asynpool import AsynPool
 from kombu.asynchronous import Hub
 
-from distlog.celery.children import track
+from distlog.celery.children import Flush, track
 
 pytestmark = pytest.mark.slow
 
@@ -88,3 +90,12 @@ def test_ended_child_leaves_neither_task_nor_descriptor(pool):
     assert pool.given_back == ["unread"]
     assert list(pool.inner._fileno_to_outq.values()) == pool.inner._pool
     pool.turn_until(pool.submit("last", "").ready)
+
+
+def test_pool_has_the_private_names_that_a_flush_uses(pool):
+    job = pool.submit("task", "")
+    pool.turn_until(job.ready)
+    assert callable(job._writer)
+    used = set(re.findall(r"\bpool\.(_\w+)", inspect.getsource(Flush.__call__)))
+    assert "_flush_writer" in used
+    assert used <= set(dir(pool.inner))
