@@ -57,17 +57,14 @@ class TopicMethods(AdminCalls):
             ShardUnavailable: A shard of the topic is down.
         """
         check_texts(prefer=prefer or None)
-        return await self._describe(self._routing, topic, prefer)
+        response = await self._description(topic, prefer)
+        return topic_range_of(response.topic)
 
-    async def _describe(self, routing: Routing, topic: str, prefer: str = "") -> TopicRange:
-        return topic_range_of((await self._description(routing, topic, prefer)).topic)
-
-    async def _description(
-        self, routing: Routing, topic: str, prefer: str = ""
-    ) -> log_pb2.DescribeTopicResponse:
+    async def _description(self, topic: str, prefer: str = "") -> log_pb2.DescribeTopicResponse:
         request = log_pb2.DescribeTopicRequest(topic=topic_name(topic))
         attempt = attempt_of(lambda node: node.cluster.DescribeTopic, request)
-        return await retries.read(routing, attempt, self._deadline(), prefer, at_any_shard=True)
+        deadline = self._deadline()
+        return await retries.read(self._routing, attempt, deadline, prefer, at_any_shard=True)
 
     async def has_ordered_queue(self, topic: str = "") -> bool:
         """Return whether an ordered queue reads a topic.
@@ -80,7 +77,7 @@ class TopicMethods(AdminCalls):
         Raises:
             TopicNotFound: The topic does not exist.
         """
-        return (await self._description(self._routing, topic)).has_ordered_queue
+        return (await self._description(topic)).has_ordered_queue
 
     async def list_topics(self) -> list[TopicRange]:
         """Return the topics that the caller may describe, by name.

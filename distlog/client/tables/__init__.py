@@ -7,7 +7,7 @@
           Contents    decides which record of a key is the latest; no I/O
         TopicWatch    waits for a change of an idle topic
         Changes       the changes that one reader has not taken yet
-    KeyRead           asks a node's key index instead, for `Client.history` and `last_record`
+    KeyMethods        ask a node's key index instead, for `Client.history` and `last_record`
 
 Invariants
 - Lookups see only a load that has reached the end of the topic.

@@ -18,7 +18,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.nodes import RemoteNode, attempt_of
 from distlog.client.transport.responses import partition_range_of
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import Placement, PlacementLookup
@@ -95,12 +95,8 @@ async def _look_up(
 async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
     asked_at = asyncio.get_running_loop().time()
     request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
-    response: log_pb2.DescribeTopicResponse = await retries.read(
-        routing,
-        lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
-        deadline,
-        at_any_shard=True,
-    )
+    attempt = attempt_of(lambda node: node.cluster.DescribeTopic, request)
+    response = await retries.read(routing, attempt, deadline, at_any_shard=True)
     shards = tuple(response.placement.shards)
     if data_shards_in(shards):
         routing.shards.expect(shards)
