@@ -11,7 +11,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-__all__ = ["is_numpy_loaded", "is_numpy_ready", "np"]
+__all__ = ["is_numpy_loaded", "note_missed_saving", "np"]
 
 # The import takes about this long.
 IMPORT_S = 0.1
@@ -52,23 +52,20 @@ def is_numpy_loaded() -> bool:
     return "numpy" in sys.modules and not _is_importing()
 
 
-def is_numpy_ready(saving_s: float) -> bool:
-    """Tell whether to use NumPy for work that it would shorten by `saving_s`.
+def note_missed_saving(saving_s: float) -> None:
+    """Note that some work took `saving_s` longer than with NumPy.
 
-    Once the missed savings equal the cost of the import, a thread imports NumPy.  In the caller's
+    Once these times add up to the cost of the import, a thread imports NumPy.  In the caller's
     thread the import would block an event loop, and after Ctrl-C it could not be repeated.
     """
     global _missed_s, _thread
-    if is_numpy_loaded():
-        return True
     _missed_s += saving_s
-    if _missed_s >= IMPORT_S and not _is_importing():
+    if _missed_s >= IMPORT_S and not (_is_importing() or is_numpy_loaded()):
         _missed_s = 0.0
         _thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)
         # An exiting interpreter starts no thread.
         with suppress(RuntimeError):
             _thread.start()
-    return False
 
 
 def _is_importing() -> bool:

@@ -9,6 +9,7 @@ must decide what any other bytes mean, so they raise Malformed.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError
@@ -16,46 +17,54 @@ from google.protobuf.message import DecodeError
 from distlog.api.large_field import read_field
 from distlog.base.lazy_numpy import np
 from distlog.records import tags
-from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX_SIZE, FramesMalformed, frame_lengths
+from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX_SIZE, FramesMalformed, frame_ends
 from distlog.records.pieces import Fields, Malformed, Numbers, Octets, RecordFields
 
 # A size of four groups of 7 bits exceeds that of any record.
 SIZE_SHIFT_MAX = 21
 # Once fewer records than this may have headers left, a walk through them is faster than NumPy.
 ROUND_COUNT_MIN = 32
+# A round takes about as long as so many steps of that walk.
+ROUND_STEP_COUNT = 50
 
 
 def read_blocks(
-    blocks: Sequence[bytes | memoryview], record_counts: Sequence[int], attributes: int
+    blocks: Sequence[bytes | memoryview],
+    record_counts: Sequence[int],
+    attributes: int,
+    step_count_max: float = math.inf,
 ) -> RecordFields:
     """Return the fields of all records in blocks of one format, which are given by their frames.
 
-    Raises Malformed, also for malformed frames.
+    Raises Malformed, also for malformed frames, and if finding the headers takes longer than
+    `step_count_max` steps of a walk.
     """
     frames = b"".join(blocks)
     try:
-        sizes = frame_lengths(frames, sum(record_counts)).astype(np.int64)
+        ends = frame_ends(frames, sum(record_counts))
     except FramesMalformed:
         raise Malformed from None
-    ends = (sizes + PREFIX_SIZE).cumsum()
+    starts = np.concatenate(([0], ends[:-1])) + PREFIX_SIZE
     if len(blocks) > 1:
         block_ends = ends[np.array(record_counts).cumsum() - 1]
         if (block_ends != np.array(list(map(len, blocks))).cumsum()).any():
             raise Malformed
+    contents = Fields(starts, ends - starts)
     if attributes & ATTRIBUTE_STRUCTURED:
-        return _read_messages(frames, ends - sizes, ends)
-    zeros = np.zeros_like(sizes)
+        return _read_messages(frames, contents, step_count_max)
+    zeros = np.zeros_like(ends)
     none = Fields(zeros[:0], zeros[:0])
-    values = Fields(ends - sizes, sizes)
-    return RecordFields(frames, Fields(values.starts, zeros - 1), values, zeros, none, none)
+    return RecordFields(frames, Fields(starts, zeros - 1), contents, zeros, none, none)
 
 
-def _read_messages(frames: bytes, starts: Numbers, ends: Numbers) -> RecordFields:
+def _read_messages(frames: bytes, messages: Fields, step_count_max: float) -> RecordFields:
+    starts = messages.starts
+    ends = messages.ends
     octets = np.frombuffer(frames, dtype=np.uint8)
     keys = _read_fields(octets, tags.KEY, starts, ends)
     at = keys.ends
     keys.sizes[keys.starts == starts] = -1
-    headers, header_counts = _read_headers(frames, octets, at, ends)
+    headers, header_counts = _read_headers(frames, at, ends, step_count_max)
     values = _read_last_fields(octets, tags.VALUE, at, ends)
     if not len(headers.sizes):
         return RecordFields(frames, keys, values, header_counts, headers, headers)
@@ -93,9 +102,10 @@ def _read_last_fields(octets: Octets, tag: int, at: Numbers, ends: Numbers) -> F
 
 
 def _read_headers(
-    frames: bytes, octets: Octets, at: Numbers, ends: Numbers
+    frames: bytes, at: Numbers, ends: Numbers, step_count_max: float
 ) -> tuple[Fields, Numbers]:
     """Return all headers in their order, and their number in each record.  Moves `at` past them."""
+    octets = np.frombuffer(frames, dtype=np.uint8)
     counts = np.zeros(len(at), dtype=np.int64)
     rounds = []
     rows = np.arange(len(at))
@@ -105,6 +115,9 @@ def _read_headers(
         rows = rows[(octets.take(positions, mode="clip") == tags.HEADER) & (positions < ends[rows])]
         if len(rows) < ROUND_COUNT_MIN:
             break
+        step_count_max -= ROUND_STEP_COUNT
+        if step_count_max < 0:
+            raise Malformed
         rounds.append(_read_fields(octets, tags.HEADER, at[rows], ends[rows]))
         at[rows] = rounds[-1].ends
         counts[rows] = len(rounds)
@@ -113,6 +126,8 @@ def _read_headers(
         found, at[row] = _walk_headers(frames, int(at[row]), int(ends[row]))
         counts[row] += len(found)
         walked += found
+        if len(walked) > step_count_max:
+            raise Malformed
     if len(rounds) == 1 and not walked:
         return rounds[0], counts
     rest = np.array(walked, dtype=np.int64).reshape(-1, 2).T

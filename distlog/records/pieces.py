@@ -39,8 +39,8 @@ class Fields(NamedTuple):
     def ends(self) -> Numbers:
         return self.starts + self.sizes
 
-    def every(self, first: int, step: int) -> Fields:
-        return Fields(self.starts[first::step], self.sizes[first::step])
+    def part(self, first: int, end: int | None = None, step: int = 1) -> Fields:
+        return Fields(self.starts[first:end:step], self.sizes[first:end:step])
 
     def cut(self, data: bytes | memoryview, null: bytes | None = None) -> list[Any]:
         """Return the bytes of each field, and `null` for a null."""
@@ -113,10 +113,11 @@ class RecordFields(NamedTuple):
     def _header_pairs(
         self, first: int, step: int, null: bytes | None
     ) -> Iterator[tuple[str, bytes | None]]:
-        names = self.header_names.every(first, step).cut(self.data)
+        names = self.header_names.part(first, None, step).cut(self.data)
         is_one_name = names.count(names[0]) == len(names)
         texts = repeat(names[0].decode()) if is_one_name else map(bytes.decode, names)
-        return zip(texts, self.header_values.every(first, step).cut(self.data, null), strict=False)
+        contents = self.header_values.part(first, None, step).cut(self.data, null)
+        return zip(texts, contents, strict=False)
 
 
 class Piece(NamedTuple):
@@ -126,28 +127,36 @@ class Piece(NamedTuple):
     times_ms: Numbers
     fields: RecordFields
 
-    def records[Row: tuple[Any, ...]](
-        self, kind: type[Row], wanted: range, offset_type: type[int], null: bytes | None
-    ) -> Iterator[Row]:
-        """Return the records with the wanted offsets.
-
-        Args:
-            kind: A named tuple of offset, value, key, headers and time.
-            null: Stands for the null value of a record or a header.
-        """
-        fields = self.fields
-        offsets = self.offsets.tolist()
-        records = rows(
-            kind,
-            offsets if offset_type is int else map(offset_type, offsets),
-            fields.values.cut(fields.data, null),
-            fields.keys.cut(fields.data),
-            fields.headers(null),
-            self.times_ms.tolist(),
+    def columns(self, wanted: range, null: bytes | None) -> RecordColumns:
+        """Return the records with the wanted offsets.  `null` stands for a null value."""
+        first, end = self.offsets.searchsorted([wanted.start, wanted.stop]).tolist()
+        data, keys, values, *_ = self.fields
+        headers = self.fields.headers(null)
+        return RecordColumns(
+            self.offsets[first:end].tolist(),
+            values.part(first, end).cut(data, null),
+            keys.part(first, end).cut(data),
+            islice(headers, first, None) if first else headers,
+            self.times_ms[first:end].tolist(),
         )
-        if offsets[0] in wanted and offsets[-1] in wanted:
-            return records
-        return islice(records, *self.offsets.searchsorted([wanted.start, wanted.stop]).tolist())
+
+
+class RecordColumns(NamedTuple):
+    """Records as Python's objects, by field.  Only one reader can use `headers`."""
+
+    offsets: list[int]
+    values: list[Any]
+    keys: list[Any]
+    # May go on beyond the last record.
+    headers: Iterable[Any]
+    times_ms: list[int]
+
+    def records[Row: tuple[Any, ...]](
+        self, kind: type[Row], offset_type: type[int] = int
+    ) -> Iterator[Row]:
+        """Return a named tuple of these five fields for each record."""
+        offsets, *others = self
+        return rows(kind, offsets if offset_type is int else map(offset_type, offsets), *others)
 
 
 def rows[Row: tuple[Any, ...]](kind: type[Row], *columns: Iterable[object]) -> Iterator[Row]:

@@ -1,9 +1,10 @@
 """Reads consecutive stored batches of any format into one `Piece`, and knows when that pays."""
 
+import math
 from collections.abc import Sequence
 from itertools import takewhile
 
-from distlog.base.lazy_numpy import is_numpy_ready, np
+from distlog.base.lazy_numpy import np
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.kafka import BatchRefused
 from distlog.records.kafka.reading import StoredRecords, kafka_piece
@@ -14,8 +15,6 @@ from distlog.records.pieces import Malformed, Piece
 PIECE_COUNT_MIN = 100
 # Kafka batches with fewer offsets than this, on average, are faster one by one.
 KAFKA_COUNT_MIN = 2
-# The time that a piece saves for each record.
-SAVING_S = 1e-6
 
 
 def is_piece_faster(stored: Sequence[StoredRecords], offsets: range) -> bool:
@@ -27,8 +26,7 @@ def is_piece_faster(stored: Sequence[StoredRecords], offsets: range) -> bool:
     if count < PIECE_COUNT_MIN or are_tiny(alike):
         return False
     # Large batches of plain values need no parser, so NumPy saves nothing.
-    needs_parser = alike[0].attributes or count < PIECE_COUNT_MIN * len(alike)
-    return bool(needs_parser) and is_numpy_ready(count * SAVING_S)
+    return bool(alike[0].attributes) or count < PIECE_COUNT_MIN * len(alike)
 
 
 def are_tiny(stored: Sequence[StoredRecords]) -> bool:
@@ -38,12 +36,13 @@ def are_tiny(stored: Sequence[StoredRecords]) -> bool:
 
 
 def read_piece(
-    stored: Sequence[StoredRecords], offsets: range, size_max: int
+    stored: Sequence[StoredRecords], offsets: range, size_max: int, step_count_max: float = math.inf
 ) -> tuple[Piece, int] | None:
     """Read the first stored batches, as long as they have one format.
 
     Args:
         size_max: Reading stops after the stored batch with which so many bytes are unpacked.
+        step_count_max: As in `read_blocks`.
 
     Returns:
         The piece, and the end of its offsets within `offsets`.  It may also have records outside
@@ -55,7 +54,8 @@ def read_piece(
             piece, stop = kafka_piece(alike, offsets, size_max)
             return piece, min(stop, offsets.stop)
         counts = [batch.record_count for batch in alike]
-        fields = read_blocks([batch.frames for batch in alike], counts, alike[0].attributes)
+        blocks = [batch.frames for batch in alike]
+        fields = read_blocks(blocks, counts, alike[0].attributes, step_count_max)
     except BatchRefused, Malformed:
         return None
     times_ms = np.array([batch.timestamp_ms for batch in alike]).repeat(counts)

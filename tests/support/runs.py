@@ -24,6 +24,16 @@ def small_blocks(random: Random, block_count: int) -> list[Block]:
     return blocks
 
 
+def alike_blocks(random: Random, kinds: Sequence[str], block_count: int) -> list[Block]:
+    """Like `small_blocks`, with 20 records in each block, unless its kind says otherwise."""
+    blocks = []
+    first = 0
+    for kind in random.choices(kinds, k=block_count):
+        blocks.append(_block(kind, range(first, first + 20)))
+        first += blocks[-1].record_count
+    return blocks
+
+
 def _block(kind: str, offsets: range) -> Block:
     values = [b"%d" % offset for offset in offsets]
     if kind == "plain":

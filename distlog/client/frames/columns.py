@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from distlog.client.batches import UNPACKED_PART_SIZE, Batch, Received, Run, RunRow
+from distlog.client.batches import UNPACKED_PART_SIZE, Received, Run
 from distlog.client.values import NULL, Record
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE
 from distlog.records.kafka import BatchRefused
@@ -75,19 +75,13 @@ class TableBuilder:
     def _collect(self, part: Received, offset: int) -> int:
         """Collect some records from `offset` on, and return the end of their offsets."""
         wanted = range(offset, part.wanted.stop)
-        stored: Sequence[Batch | RunRow]
-        if isinstance(part, Run):
-            # The table ends with the stored batch that completes its count.
-            stored = part.rows_in(wanted[: self._full_count - self._count])
-            end = stored[-1].base_offset + stored[-1].record_count
-            wanted = range(offset, min(end, wanted.stop))
-            part = replace(part, wanted=wanted)
-        else:
-            stored = [part]
+        # The table ends with the stored batch that completes its count.
+        stored = part.rows_in(wanted[: self._full_count - self._count])
+        wanted = range(offset, min(stored[-1].base_offset + stored[-1].record_count, wanted.stop))
         is_large = len(wanted) >= COLUMNS_COUNT_MIN and not are_tiny(stored)
         found = read_piece(stored, wanted, UNPACKED_PART_SIZE) if is_large else None
         if found is None:
-            decoded, stop = part.decode_from(offset)
+            decoded, stop = replace(part, wanted=wanted).decode_from(offset)
             records = list(decoded)
             self._loose += records
             self._size += sum(PREFIX_SIZE + len(field) for field in _fields(records))
@@ -202,8 +196,8 @@ def _piece_of(records: Sequence[Record]) -> Piece:
         keys=Fields(starts[:count], sizes[:count]),
         values=Fields(starts[count : 2 * count], sizes[count : 2 * count]),
         header_counts=np.array([len(record.headers) for record in records]),
-        header_names=Fields(starts, sizes).every(2 * count, 2),
-        header_values=Fields(starts, sizes).every(2 * count + 1, 2),
+        header_names=Fields(starts, sizes).part(2 * count, step=2),
+        header_values=Fields(starts, sizes).part(2 * count + 1, step=2),
     )
     offsets = np.array([int(record.offset) for record in records])
     return Piece(offsets, np.array([record.timestamp_ms for record in records]), found)

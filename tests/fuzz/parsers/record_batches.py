@@ -4,6 +4,7 @@ import struct
 from contextlib import suppress
 from random import Random
 
+from distlog.client.records import structured_record
 from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX_SIZE, Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
 from distlog.records.kafka.converting import convert_blocks
@@ -11,6 +12,7 @@ from distlog.records.kafka.fetching import converted_singly
 from distlog.records.kafka.header import HEADER_SIZE
 from distlog.records.kafka.mirrored import mirrored_block
 from distlog.records.kafka.reading import LazyBatch, has_gaps, is_gap
+from distlog.records.messages import ROUND_COUNT_MIN, read_blocks
 from distlog.records.pieces import Malformed
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.batch_readers import READERS, seen, stored
@@ -47,7 +49,7 @@ def record_batch_parsers() -> list[Parser[bytes]]:
     ]
     messages = [message_of(record) for record in (*FEW, InputRecord(0, b"k", b"v" * 130))]
     return [
-        Parser("Record for Kafka", messages, convert_message, (Malformed,), changed_bytes, 3),
+        Parser("Record", messages, read_message, (Malformed,), changed_bytes, 3),
         Parser("mirrored Kafka batch", mirrored, read_mirrored, (BatchRefused,), batch_field, 3),
         Parser("Kafka record batch", batches, read_batch, (BatchRefused,), batch_field, 3),
         Parser(
@@ -60,10 +62,17 @@ def record_batch_parsers() -> list[Parser[bytes]]:
     ]
 
 
-def convert_message(data: bytes) -> object:
-    """Convert a `Record` with NumPy.  Protobuf must read an accepted message the same way."""
-    messages = [data, message_of(FEW[0])] * 8 + [data]
+def read_message(data: bytes) -> object:
+    """Read a `Record` with NumPy.  Protobuf must read an accepted message the same way."""
+    # Many headers are found in rounds, and a few by a walk.
+    count = 1 if len(data) % 2 else ROUND_COUNT_MIN
+    messages = [data, message_of(FEW[0])] * count + [data]
     frames = Block.from_records(messages).frames
+    fields = read_blocks([frames], [len(messages)], ATTRIBUTE_STRUCTURED)
+    found = zip(
+        fields.values.cut(frames), fields.keys.cut(frames), fields.headers(None), strict=False
+    )
+    assert list(found) == [structured_record(0, message, 0)[1:4] for message in messages]
     [records] = convert_blocks([frames], [len(messages)], ATTRIBUTE_STRUCTURED)
     assert records == converted_singly(frames, len(messages), ATTRIBUTE_STRUCTURED)
     return records

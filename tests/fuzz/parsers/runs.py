@@ -10,12 +10,19 @@ from distlog.errors import AnswerInvalid, Unreachable
 from distlog.records.block import crc32c
 from distlog.server.grpc.log.rendering import serialized_run
 from tests.fuzz.parsers.parser import Parser
-from tests.support.runs import small_blocks, stored_batches
+from tests.support.runs import alike_blocks, small_blocks, stored_batches
 
 
 def run_parsers() -> list[Parser[bytes]]:
     runs = [serialized_run(stored_batches(small_blocks(Random(seed), 5))) for seed in range(8)]
-    return [Parser("run of batches", runs, read_run, (AnswerInvalid, Unreachable), run_field)]
+    # NumPy reads these runs at once, and none of their batches alone.
+    formats = ["plain"], ["keyed"], ["nulls", "packed", "packed", "-r-r-"]
+    long = [serialized_run(stored_batches(alike_blocks(Random(1), kinds, 8))) for kinds in formats]
+    refusals = AnswerInvalid, Unreachable
+    return [
+        Parser("run of batches", runs, read_run, refusals, run_field),
+        Parser("long run of batches", long, read_run, refusals, run_field, 3),
+    ]
 
 
 def read_run(data: bytes) -> object:

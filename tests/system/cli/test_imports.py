@@ -38,6 +38,25 @@ with distlog.SyncClient(sys.argv[1]) as client:
     with client.producer(compression="zstd") as producer:
         producer.produce_batch([b"%d" % number for number in range(1000)])
 """
+LONG_READER = """
+import os, sys, distlog
+from distlog.base import lazy_numpy
+
+with distlog.SyncClient(sys.argv[1]) as client:
+    client.create_topic("long")
+    with client.producer("long") as producer:
+        producer.produce_batch([distlog.NewRecord(b"%d" % at, b"k") for at in range(1000)])
+    first = list(client.consume("long", end="latest"))
+    assert "numpy" not in sys.modules
+    lazy_numpy.IMPORT_S = 0
+    assert list(client.consume("long", end="latest")) == first
+    # The child gets all of NumPy or none of it.
+    if not (pid := os.fork()):
+        os._exit(int(lazy_numpy.np.arange(3).sum()))
+    assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3
+    lazy_numpy._thread.join()
+    assert list(client.consume("long", end="latest")) == first
+"""
 LINES = [f"{number:0100}\n" for number in range(2000)]
 
 
@@ -50,7 +69,7 @@ def run(*arguments: str, text: str = "") -> tuple[str, set[str]]:
     return done.stdout, imported & SLOW
 
 
-def test_only_large_kafka_batches_load_a_slow_library(make_cluster: MakeCluster) -> None:
+def test_only_large_batches_load_a_slow_library(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(["n1"])
     cluster.start()
     asyncio.run(cluster.leader())
@@ -63,6 +82,7 @@ def test_only_large_kafka_batches_load_a_slow_library(make_cluster: MakeCluster)
     assert run(*consume, "--last", "2") == ("".join(LINES[-2:]), set())
     assert run("-c", COMPRESSING_SENDER, address) == ("", {"numpy"})
     assert run(*consume, "--last", "2") == ("998\n999\n", set())
+    assert run("-c", LONG_READER, address) == ("", {"numpy"})
 
 
 def test_node_loads_numpy_at_its_start() -> None:

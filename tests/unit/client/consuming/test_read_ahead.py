@@ -144,3 +144,27 @@ async def test_silent_shard_keeps_no_room(distlog, monkeypatch, takes):
     monkeypatch.setattr(PartitionReader, "_open", open_last)
     monkeypatch.setattr(KnownShards, "seems_down", lambda *_: True)
     await read_backlog(distlog, None, pause=lambda: asyncio.sleep(0))
+
+
+@pytest.mark.parametrize("group", [None, "sharing"])
+async def test_runs_stay_within_the_share(distlog, monkeypatch, group):
+    def take(share, size):
+        is_kept = original(share, size)
+        sizes.append((size, share._size))
+        return is_kept
+
+    sizes = []
+    original = read_ahead.Share.take
+    monkeypatch.setattr(read_ahead.Share, "take", take)
+    share_size = 200_000
+    batch_size = 33_000
+    async with Client(distlog.address) as log:
+        await log.add_partitions(distlog.topic, partition_count=2)
+        for number in range(60):
+            await log.produce(distlog.topic, bytes(batch_size - 100), partition=number % 2)
+        options = {"group": group, "end": "latest", "prefetch_size": 2 * share_size}
+        async with log.consume(distlog.topic, **options) as records:
+            assert len([record async for record in records]) == 60
+    response_sizes, held_sizes = zip(*sizes, strict=True)
+    assert share_size - batch_size < max(response_sizes) <= share_size
+    assert max(held_sizes) <= share_size + 2 * batch_size
