@@ -22,11 +22,12 @@ from distlog.base.listeners import Listeners
 from distlog.client.arguments import bytes_of, topic_name
 from distlog.client.consuming.partition_reader import ReadSettings
 from distlog.client.tables.changes import Change, Changes
+from distlog.client.tables.contents import VALUE, Contents
 from distlog.client.tables.load import Moment, TopicLoad, failure_of
 from distlog.client.tables.watch import TopicWatch, differs
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
-from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
+from distlog.client.values import DEFAULT_TOPIC, TopicRange
 from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicNotFound
 
 logger = logging.getLogger("distlog.client.table")
@@ -66,7 +67,7 @@ class TableFollower:
         self._describe = describe
         self._watch = TopicWatch(routing)
         # The contents that lookups see.
-        self.records: dict[bytes, Record] = {}
+        self.contents = Contents()
         # The load that has these contents; None before the table is open, or if its topic is gone.
         self.shown: TopicLoad | None = None
         # The load that reads now: `shown`, or its successor.
@@ -135,7 +136,7 @@ class TableFollower:
     def abandon(self) -> None:
         """Close and free the contents, because the program has dropped the table."""
         self.close()
-        self.records = {}
+        self.contents = Contents()
         self.shown = None
 
     # --- Rounds ---
@@ -236,22 +237,23 @@ class TableFollower:
         """Let lookups see the contents of a load, or nothing, and report the differences."""
         if load is self.shown:
             return
-        before = self.records
+        before = self.contents.rows
         self.shown = load
-        records = {} if load is None else load.contents.records
-        self.records = records
+        self.contents = Contents() if load is None else load.contents
         if load is not None:
             load.contents.on_change = self._notify
         if self._changes or self.listeners:
-            for key in before.keys() - records.keys():
-                self._notify(key, before[key], None)
-            for key, record in records.items():
-                if key not in before or before[key].value != record.value:
-                    self._notify(key, before.get(key), record)
+            rows = self.contents.rows
+            for key in before.keys() - rows.keys():
+                self._notify(key, before[key][VALUE], None)
+            for key, row in rows.items():
+                old = before[key][VALUE] if key in before else None
+                if old != row[VALUE]:
+                    self._notify(key, old, row[VALUE])
 
-    def _notify(self, key: bytes, old: Record | None, new: Record | None) -> None:
+    def _notify(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         if self._changes or self.listeners:
-            change = Change(key, None if new is None else new.value)
+            change = Change(key, new)
             for each in self._changes:
                 each.add(change, had_value=old is not None)
             self.listeners.notify(change)

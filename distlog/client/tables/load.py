@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from distlog.base.runtime import SystemClock
-from distlog.client.batches import Received
+from distlog.client.batches import Received, columns_from
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.tables.contents import Contents
 from distlog.client.transport.read_ahead import ReadAhead
@@ -168,14 +168,17 @@ class TopicLoad:
 
     def _apply_from(self, batch: Received, offset: int) -> int:
         """Apply some records from `offset` on, and return the end of their offsets."""
-        decoded, stop = batch.decode_from(offset)
-        records = list(decoded)
-        self._has_skipped |= len(records) < stop - offset
+        stop = batch.wanted.stop
         # A batch that was under way may hold records that `_adopt` has trimmed already.
-        start = self._starts[batch.partition]
-        if offset < start:
-            records = [each for each in records if each.offset >= start]
-        self.contents.apply(records)
+        offset = max(offset, self._starts[batch.partition])
+        if offset < stop:
+            if found := columns_from(batch, offset):
+                columns, stop = found
+                count = self.contents.apply_columns(batch.partition, columns)
+            else:
+                records, stop = batch.decode_from(offset)
+                count = self.contents.apply(batch.partition, records)
+            self._has_skipped |= count < stop - offset
         self.positions[batch.partition] = stop
         self._notify()
         return stop

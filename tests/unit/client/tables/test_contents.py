@@ -11,6 +11,7 @@ from distlog import NULL, Change, Record
 from distlog.client.tables import changes
 from distlog.client.tables.contents import Contents
 from distlog.client.values import offset_in
+from distlog.records.pieces import RecordColumns
 
 
 def history(random: Random) -> list[Record]:
@@ -42,22 +43,39 @@ def test_latest_write_wins_in_any_order(seed: int) -> None:
     contents = Contents()
     contents.has_partitions = True
     for end in 20, 40, 60:
-        order = random.sample(range(3), 3)
-        contents.apply(sorted(records[end - 20 : end], key=lambda each: order[each.partition]))
+        for partition in random.sample(range(3), 3):
+            new = [each for each in records[end - 20 : end] if each.partition == partition]
+            assert contents.apply(partition, new) == len(new)
         contents.settle({each.partition: each.offset + 1 for each in records[:end]})
-        assert contents.records == latest_of(records[:end])
+        assert {key: contents.record(key) for key in contents.rows} == latest_of(records[:end])
+
+
+@pytest.mark.parametrize("prefix", [b"", b"1"])
+def test_columns_apply_like_records(prefix: bytes) -> None:
+    for seed in range(50):
+        random = Random(seed)
+        records = history(random)
+        singly, together = Contents(prefix), Contents(prefix)
+        singly.has_partitions = together.has_partitions = True
+        while records:
+            partition = records[0].partition
+            new = [each for each in records[:4] if each.partition == partition]
+            records = [each for each in records if each not in new]
+            new[0] = new[0]._replace(key=random.choice([None, b"", *[new[0].key] * 8]))
+            columns = RecordColumns(*map(list, zip(*new, strict=True)))
+            assert together.apply_columns(partition, columns) == singly.apply(partition, new)
+            assert vars(together) == vars(singly)
 
 
 def test_settled_tombstones_take_no_memory() -> None:
     contents = Contents()
     contents.has_partitions = True
-    contents.apply(
-        [Record(0, b"v", b"k", (), 1), Record(1, NULL, b"k", (), 2), Record(2, b"v", None, (), 3)]
-    )
+    records = [Record(0, b"v", b"k", (), 1), Record(1, NULL, b"k", (), 2)]
+    contents.apply(0, [*records, Record(2, b"v", None, (), 3)])
     contents.settle({0: 1})
     assert contents.copies_of(b"k")
     contents.settle({0: 3})
-    assert (contents.copies_of(b"k"), contents.records) == ([], {})
+    assert (contents.copies_of(b"k"), contents.rows) == ([], {})
 
 
 @pytest.mark.parametrize("seed", range(10))
