@@ -6,12 +6,18 @@ The cost of one result hardly depends on the number of partitions, which may be 
 import asyncio
 import heapq
 import itertools
+from collections.abc import Iterator
 from functools import partial
 
 from distlog.client.batches import PartitionCount, Received
 from distlog.client.consuming.partition_reader import PartitionReader
 
 Found = Received | PartitionCount | None
+# A program that is back within this time gets more batches at once, up to so many further ones.
+# A wait for each batch would take a sixth of its time.  A slow program gets no further ones,
+# because they would delay the new records of other partitions.
+QUICK_S = 0.02
+FURTHER_COUNT_MAX = 7
 
 
 class ReaderTurns:
@@ -27,6 +33,9 @@ class ReaderTurns:
         self._ended: list[tuple[int, PartitionReader]] = []
         # Set when a task ends, and by `clear`.
         self._changed = asyncio.Event()
+        # The limit of `further_batches`, and when that last ran; None if `next` has run since.
+        self._further_count = 0
+        self._left_at: float | None = None
 
     @property
     def has_tasks(self) -> bool:
@@ -43,6 +52,11 @@ class ReaderTurns:
         Args:
             yields: Whether to let the event loop run even if a result is ready.
         """
+        if self._left_at is not None:
+            is_quick = asyncio.get_running_loop().time() - self._left_at < QUICK_S
+            count = min(2 * self._further_count + 1, FURTHER_COUNT_MAX)
+            self._further_count = count if is_quick else 0
+            self._left_at = None
         while True:
             self._start_idle()
             if not self._tasks:
@@ -57,6 +71,24 @@ class ReaderTurns:
                 self._idle.append(reader)
                 if (found := self._tasks.pop(reader).result()) is not None:
                     return found
+
+    def further_batches(self) -> Iterator[Received]:
+        """Yield the next results that are ready batches, before the program goes on.
+
+        Their readers rest until the call of `next`, so these batches count as their memory.
+        """
+        self._left_at = asyncio.get_running_loop().time()
+        for _ in range(min(self._further_count, len(self._ended))):
+            _, reader = self._ended[0]
+            task = self._tasks[reader]
+            if task.cancelled() or task.exception():
+                return
+            if not isinstance(found := task.result(), Received):
+                return
+            heapq.heappop(self._ended)
+            del self._tasks[reader]
+            self._idle.append(reader)
+            yield found
 
     def _start_idle(self) -> None:
         for reader in self._idle:

@@ -59,6 +59,36 @@ async def test_slow_program_changes_partition_after_each_batch(cluster, *, group
             assert b"urgent" in values
 
 
+@one_node
+async def test_slow_program_gets_no_batches_in_advance(cluster):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=9)
+        for number in range(48):
+            await client.produce("t", b"backlog", partition=number % 8)
+        async with client.consume("t") as records:
+            for _ in range(10):
+                await anext(records)
+                await asyncio.sleep(1)
+            await client.produce("t", b"urgent", partition=8)
+            await asyncio.sleep(1)
+            assert (await anext(records)).value == b"urgent"
+
+
+@one_node
+async def test_batches_in_advance_move_no_position(cluster):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", partition_count=8)
+        for number in range(8):
+            await client.produce("t", b"%d" % number, partition=number)
+        async with client.consume("t", end="latest") as records:
+            first = [await anext(records)]
+            await asyncio.sleep(0.015)
+            first += [await anext(records) for _ in range(3)]
+            assert records.arrivals.count(8) > 1
+        rest = [each async for each in client.consume("t", start=records.positions, end="latest")]
+        assert sorted(int(each.value) for each in first + rest) == list(range(8))
+
+
 @both_kinds
 @one_node
 async def test_quick_program_gets_runs_of_many_partitions(cluster, *, monkeypatch, group):
