@@ -34,9 +34,15 @@ from distlog.errors import DistlogError
 from distlog.state.configuration import Configuration, encode_configuration_entry
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.partitions import DEFAULT
-from tests.support.replica_nodes import NodeCluster, on_virtual_time
+from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_network import SimulatedHost
+from tests.support.steady_cluster import (
+    append,
+    on_virtual_time,
+    started_cluster,
+)
+from tests.support.stories import followers
 
 KEPT_PER_KIND = 12
 # The messages of a snapshot transfer, for n1's topic and for a missing one.
@@ -164,30 +170,29 @@ def recorded() -> Recording:
 
 async def _record() -> Recording:
     recording = Recording()
-    cluster = NodeCluster(
+    cluster = await started_cluster(
         seed=11, host=lambda network, name: _TappedHost(network.host(name), recording)
     )
-    await cluster.start()
     await _use(cluster)
-    await cluster["n1"].node.stop()
+    await cluster["n1"].stop()
     recording.disk = cluster["n1"].disk
     recording.term = max(message.sender_term for message in recording.messages())
     for name in ("n2", "n3"):
-        await cluster[name].node.stop()
+        await cluster[name].stop()
     return recording
 
 
-async def _use(cluster: NodeCluster) -> None:
+async def _use(cluster: SimulatedCluster) -> None:
     """Exercise everything that makes nodes send messages."""
     for number in range(3):
-        await cluster.loop.until(lambda: any(p.log.is_leader for p in cluster.places.values()))
+        await cluster.loop.until(lambda: cluster.leader() is not None)
         await cluster.loop.pass_time(0.5)
-        leader = cluster.leader
+        leader = cluster.leader()
         await leader.log.admin.create_topic(f"topic{number}", SegmentLimits(1 << 20, 1 << 12))
         await leader.log.writes.open_producer()
         for size in RECORD_SIZES:
-            await cluster.append(*[size * place for place in range(1, 5)])
-        for follower in cluster.followers:
+            await append(cluster, *[size * place for place in range(1, 5)])
+        for follower in followers(cluster):
             # The topic does not exist, so the node asks the leader.
             with suppress(DistlogError):
                 await follower.log.reads.read(DEFAULT, 10_000, size_max=1)
@@ -198,7 +203,7 @@ async def _use(cluster: NodeCluster) -> None:
             await leader.log.admin.transfer_leadership()
         elif number == 1:
             # Isolate the leader until another node leads.  It then learns that its term is over.
-            cluster.network.partition([leader.name], [each.name for each in cluster.followers])
+            cluster.network.partition([leader.name], [each.name for each in followers(cluster)])
             await cluster.loop.pass_time(5)
             cluster.network.heal()
             await cluster.loop.pass_time(3)

@@ -32,11 +32,12 @@ from distlog.node.node import Node
 from distlog.node.settings import DiscoverySettings, NodeInterfaces, NodeSettings
 from tests.fuzz.recording import Recording
 from tests.support.fake_spans import FakeTracer
-from tests.support.replica_nodes import NAMES, PEER_PORT
 from tests.support.simulated_disk import SimulatedDisk
+from tests.support.simulated_machine import PEER_PORT
+from tests.support.stories import THREE
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
 
-VICTIM, HOSTILE, HONEST = NAMES
+VICTIM, HOSTILE, HONEST = THREE
 RESERVE_SIZE = 256 << 10
 
 
@@ -156,7 +157,7 @@ class Victim:
             node_id=VICTIM,
             data_dir="data",
             peer_listen=(VICTIM, PEER_PORT),
-            peers={name: (name, PEER_PORT) for name in NAMES},
+            peers={name: (name, PEER_PORT) for name in THREE},
             discovery=DiscoverySettings(Backend.GOSSIP),
             reserve_size=RESERVE_SIZE,
             replica=ReplicaSettings(

@@ -134,6 +134,8 @@ class Machine:
         # Counts starts and crashes.  Everything from an older incarnation is dead.
         self.incarnation = 0
         self.slow_disk = False
+        # If set, each job of a disk takes exactly this time.
+        self.steady_delay_s: float | None = None
         # The disks whose syncs do not return, by their names in DISKS.
         self.hanging_disks: set[str] = set()
         # For each very slow disk, the range of seconds that a sync takes.
@@ -158,6 +160,8 @@ class Machine:
         return f"{self.name}:{CLIENT_PORT}"
 
     def disk_delay_s(self, random: Random) -> float:
+        if self.steady_delay_s is not None:
+            return self.steady_delay_s
         delay = 0.0002 + 0.003 * random.random() ** 3
         if self.slow_disk or random.random() < 0.01:
             delay += 0.2 * random.random()
@@ -184,7 +188,8 @@ class Machine:
         cluster.network.host_up(self.name)
         self.process = cluster.loop.start_process()
         cluster.network.contexts[self.name] = self.process.context
-        self.clock.wall_start_ms = 1_700_000_000_000 + cluster.random.randint(-2000, 2000)
+        error_ms = cluster.random.randint(-cluster.clock_error_max_ms, cluster.clock_error_max_ms)
+        self.clock.wall_start_ms = 1_700_000_000_000 + error_ms
         self.clock.wall_start_ms += self.clock_error_ms
         await self.process.run(self._start(self.incarnation))
 
@@ -207,7 +212,7 @@ class Machine:
             disk=self.disk,
             clock=self.clock,
             random=random,
-            network=cluster.network.host(self.name),
+            network=cluster.host(cluster.network, self.name),
             make_worker=lambda name: SimulatedWorker(self, name),
             ask_members=self._ask_members,
             ask_node=self._ask_node,
@@ -215,6 +220,7 @@ class Machine:
             resolve=self._resolve,
             programs=await cluster.serf.serve(self.name) if cluster.serf else None,
             **({"object_store": cluster.stores[self.name]} if self.name in cluster.stores else {}),
+            **({"tracer": cluster.tracer} if cluster.tracer else {}),
         )
         try:
             node = make_node(settings, ports, rules=rules)
@@ -259,7 +265,7 @@ class Machine:
             first_shard=tuple((name, PEER_PORT) for name in cluster.first_shard),
             dead_after_s=cluster.dead_after_s,
             discovery=cluster.discovery,
-            reserve_size=RESERVE_SIZE,
+            reserve_size=cluster.reserve_size,
             durability=cluster.durability_of(self.name),
             copy_rate_max=cluster.copy_rate_max,
             scrub=cluster.scrub,
@@ -270,7 +276,7 @@ class Machine:
                     in_flight_size_max=cluster.in_flight_size_max,
                 ),
                 checkpoint_interval_s=cluster.checkpoint_interval_s,
-                checkpoint_journal_size=64 << 10,
+                checkpoint_journal_size=cluster.checkpoint_journal_size,
             ),
             replicated_log=cluster.replicated_log,
         )

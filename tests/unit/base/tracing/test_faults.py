@@ -13,41 +13,46 @@ from distlog.records.block import Block
 from distlog.state.results import AppendResult
 from tests.support.fake_spans import FakeSpan, FakeTracer
 from tests.support.partitions import DEFAULT
-from tests.support.replica_nodes import NodeCluster, on_virtual_time
 from tests.support.running import run_by
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.steady_cluster import (
+    append,
+    on_virtual_time,
+    started_cluster,
+)
+from tests.support.stories import followers
 
-Story = Callable[[NodeCluster, FakeTracer], Awaitable[None]]
+Story = Callable[[SimulatedCluster, FakeTracer], Awaitable[None]]
 
 
 def with_tracer(story: Story) -> None:
     async def main() -> None:
         tracer = FakeTracer()
-        cluster = NodeCluster(tracer=tracer)
-        await cluster.start()
+        cluster = await started_cluster(tracer=tracer)
         await story(cluster, tracer)
-        await cluster.stop()
+        await cluster.stop_all()
         assert [span for span in tracer.open if span.name != "a call"] == []
 
     on_virtual_time(main)
 
 
-def produce(cluster: NodeCluster, tracer: FakeTracer) -> asyncio.Future[AppendResult]:
+def produce(cluster: SimulatedCluster, tracer: FakeTracer) -> asyncio.Future[AppendResult]:
     """Propose a record within a traced call."""
     token = SERVED.set(FakeSpan(tracer, "a call"))
     try:
-        return cluster.leader.log.writes.propose_append(DEFAULT, Block.from_records([b"x"]))
+        return cluster.leader().log.writes.propose_append(DEFAULT, Block.from_records([b"x"]))
     finally:
         SERVED.reset(token)
 
 
-def is_quiet(cluster: NodeCluster) -> bool:
+def is_quiet(cluster: SimulatedCluster) -> bool:
     """Tell whether no node is tracing any entry."""
-    groups = [place.replica for place in cluster.places.values()]
+    groups = [machine.replica for machine in cluster.machines.values()]
     return not any(group.traces.is_following for group in groups)
 
 
 @run_by(with_tracer)
-async def test_entry_trace_ends_on_all_nodes(cluster: NodeCluster, tracer: FakeTracer) -> None:
+async def test_entry_trace_ends_on_all_nodes(cluster: SimulatedCluster, tracer: FakeTracer) -> None:
     await produce(cluster, tracer)
     await cluster.loop.until(lambda: is_quiet(cluster))
     names = [span.name for span in tracer.spans]
@@ -59,13 +64,13 @@ async def test_entry_trace_ends_on_all_nodes(cluster: NodeCluster, tracer: FakeT
 
 @run_by(with_tracer)
 async def test_isolated_follower_span_ends_on_disconnect(
-    cluster: NodeCluster, tracer: FakeTracer
+    cluster: SimulatedCluster, tracer: FakeTracer
 ) -> None:
-    lost, stays = cluster.followers
+    lost, stays = followers(cluster)
     await produce(cluster, tracer)
     await cluster.loop.until(lambda: is_quiet(cluster))
     before = len(tracer.spans)
-    cluster.network.partition([lost.name], [cluster.leader.name, stays.name])
+    cluster.network.partition([lost.name], [cluster.leader().name, stays.name])
     await produce(cluster, tracer)
     await cluster.loop.until(lambda: is_quiet(cluster))
     ended = [span.problem for span in tracer.spans[before:] if span.name == "replicate"]
@@ -78,10 +83,10 @@ async def test_isolated_follower_span_ends_on_disconnect(
 
 @run_by(with_tracer)
 async def test_isolated_leader_spans_end_as_unknown(
-    cluster: NodeCluster, tracer: FakeTracer
+    cluster: SimulatedCluster, tracer: FakeTracer
 ) -> None:
-    leader = cluster.leader
-    cluster.network.partition([leader.name], [each.name for each in cluster.followers])
+    leader = cluster.leader()
+    cluster.network.partition([leader.name], [each.name for each in followers(cluster)])
     future = produce(cluster, tracer)
     with pytest.raises(OutcomeUnknown):
         await future
@@ -92,11 +97,13 @@ async def test_isolated_leader_spans_end_as_unknown(
 
 
 @run_by(with_tracer)
-async def test_next_leaders_entries_are_traced(cluster: NodeCluster, tracer: FakeTracer) -> None:
+async def test_next_leaders_entries_are_traced(
+    cluster: SimulatedCluster, tracer: FakeTracer
+) -> None:
     for _ in range(3):
         await produce(cluster, tracer)
-        await cluster.leader.log.admin.transfer_leadership()
-        await cluster.loop.until(lambda: any(p.log.is_leader for p in cluster.places.values()))
+        await cluster.leader().log.admin.transfer_leadership()
+        await cluster.loop.until(lambda: cluster.leader() is not None)
     await cluster.loop.until(lambda: is_quiet(cluster))
     assert tracer.named("propose") == ["", "", ""]
     assert len(tracer.named("append")) == 9
@@ -104,8 +111,10 @@ async def test_next_leaders_entries_are_traced(cluster: NodeCluster, tracer: Fak
 
 
 @run_by(with_tracer)
-async def test_unsampled_entry_is_traced_nowhere(cluster: NodeCluster, tracer: FakeTracer) -> None:
-    await cluster.append(10, 20)
+async def test_unsampled_entry_is_traced_nowhere(
+    cluster: SimulatedCluster, tracer: FakeTracer
+) -> None:
+    await append(cluster, 10, 20)
     assert is_quiet(cluster)
     assert tracer.spans == []
 
@@ -113,21 +122,20 @@ async def test_unsampled_entry_is_traced_nowhere(cluster: NodeCluster, tracer: F
 @run_by(on_virtual_time)
 async def test_nodes_without_tracer_ignore_contexts() -> None:
     tracer = FakeTracer()
-    cluster = NodeCluster()
-    await cluster.start()
+    cluster = await started_cluster()
     await produce(cluster, tracer)
     assert is_quiet(cluster)
     assert [span.name for span in tracer.spans] == ["a call"]
-    await cluster.stop()
+    await cluster.stop_all()
 
 
 @run_by(with_tracer)
 async def test_step_is_not_part_of_call_that_woke_it(
-    cluster: NodeCluster, tracer: FakeTracer
+    cluster: SimulatedCluster, tracer: FakeTracer
 ) -> None:
     """A step serves all calls, so its logs and spans belong to none of them."""
     seen: list[object] = []
-    proposals = cluster.leader.log.proposals
+    proposals = cluster.leader().log.proposals
     take_entries = proposals.take_entries
 
     def watched() -> Any:

@@ -24,9 +24,16 @@ from distlog.records.block import Block
 from distlog.state.commands import COMMAND_COUNT_MAX
 from tests.support import simulated_disk, simulated_medium
 from tests.support.partitions import DEFAULT
-from tests.support.replica_nodes import DISK_DELAY_S, NodeCluster, Place, on_virtual_time
 from tests.support.running import run_by
+from tests.support.simulated_cluster import Machine
 from tests.support.simulated_network import SimulatedNetwork
+from tests.support.steady_cluster import (
+    DISK_DELAY_S,
+    append,
+    on_virtual_time,
+    started_cluster,
+)
+from tests.support.stories import followers
 
 pytestmark = pytest.mark.slow
 
@@ -76,9 +83,9 @@ def block(size: int = RECORD_SIZE) -> Block:
     return Block.from_records([b"x" * size])
 
 
-def on_its_way(place: Place, others: list[Place]) -> int:
+def on_its_way(machine: Machine, others: list[Machine]) -> int:
     """Return the bytes in this node's send queues."""
-    return sum(int(place.node.peers.waiting_size(each.name)) for each in others)
+    return sum(int(machine.node.peers.waiting_size(each.name)) for each in others)
 
 
 # --- Overload ------------------------------------------------------------------------------------
@@ -92,17 +99,18 @@ def test_overload_is_refused_at_once_and_nothing_grows() -> None:
     limit = 1 << 20
 
     async def main() -> list[int]:
-        cluster = NodeCluster(replicated_log=ReplicatedLogSettings(proposals_size_max=limit))
-        await cluster.start()
-        leader = cluster.leader
-        followers = cluster.followers
-        for place in cluster.places.values():
+        cluster = await started_cluster(
+            replicated_log=ReplicatedLogSettings(proposals_size_max=limit)
+        )
+        leader = cluster.leader()
+        others = followers(cluster)
+        for machine in cluster.machines.values():
             # The journal's cache has its own limit.  Lower it, so that the test reaches it early.
-            place.replica.journal._cache_size_max = 1 << 20
+            machine.replica.journal._cache_size_max = 1 << 20
         sizes = []
         for _ in range(6):
             # The network holds everything back, until just before the leader would give up.
-            cluster.network.partition([leader.name], [each.name for each in followers])
+            cluster.network.partition([leader.name], [each.name for each in others])
             taken = []
             refused = 0
             refusals = set()
@@ -116,14 +124,14 @@ def test_overload_is_refused_at_once_and_nothing_grows() -> None:
             assert len(taken) * RECORD_SIZE <= limit
             assert refused == 400 - len(taken) > 200
             await asyncio.sleep(0)
-            assert on_its_way(leader, followers) <= 2 * (limit + (1 << 16))
+            assert on_its_way(leader, others) <= 2 * (limit + (1 << 16))
             await cluster.loop.pass_time(0.3)
             cluster.network.heal()
             await asyncio.gather(*taken)
             # The slower follower may not have everything yet.
             await cluster.loop.pass_time(0.3)
             sizes.append(memory_beside_the_disks())
-        await cluster.stop()
+        await cluster.stop_all()
         return sizes
 
     tracemalloc.start()
@@ -146,10 +154,9 @@ def memory_beside_the_disks() -> int:
 
 @run_by(on_virtual_time)
 async def test_small_records_are_limited_by_count() -> None:
-    cluster = NodeCluster()
-    await cluster.start()
-    leader = cluster.leader
-    cluster.network.partition([leader.name], [each.name for each in cluster.followers])
+    cluster = await started_cluster()
+    leader = cluster.leader()
+    cluster.network.partition([leader.name], [each.name for each in followers(cluster)])
     refusals: Counter[str] = Counter()
     for _ in range(COMMAND_COUNT_MAX + 100):
         try:
@@ -158,7 +165,7 @@ async def test_small_records_are_limited_by_count() -> None:
             refusals[error.queue] += 1
     assert refusals == {"proposals waiting": 100}
     cluster.network.heal()
-    await cluster.stop()
+    await cluster.stop_all()
 
 
 def forget(done: asyncio.Future[Any]) -> None:
@@ -174,17 +181,16 @@ def median_of_appends(slowness: float, count: int = 300) -> float:
     """Return the median latency of sequential appends while one follower's disk is slowed down."""
 
     async def main() -> float:
-        cluster = NodeCluster()
-        await cluster.start()
-        cluster.followers[0].disk_delay_s = slowness * DISK_DELAY_S
-        log = cluster.leader.log
+        cluster = await started_cluster()
+        followers(cluster)[0].steady_delay_s = slowness * DISK_DELAY_S
+        log = cluster.leader().log
         times = []
         for _ in range(count):
             began_at = cluster.loop.time()
             await log.writes.propose_append(DEFAULT, block(1000))
             times.append(cluster.loop.time() - began_at)
-        assert cluster.leader.log is log
-        await cluster.stop()
+        assert cluster.leader().log is log
+        await cluster.stop_all()
         return statistics.median(times)
 
     median: float = on_virtual_time(main)
@@ -202,17 +208,16 @@ def test_slow_follower_does_not_delay_streams() -> None:
 
     def duration(slowness: float) -> float:
         async def main() -> float:
-            cluster = NodeCluster(in_flight_size_max=64 << 10)
-            await cluster.start()
-            cluster.followers[0].disk_delay_s = slowness * DISK_DELAY_S
+            cluster = await started_cluster(in_flight_size_max=64 << 10)
+            followers(cluster)[0].steady_delay_s = slowness * DISK_DELAY_S
             began_at = cluster.loop.time()
             for _ in range(40):
-                await cluster.append(*[RECORD_SIZE] * 20)
+                await append(cluster, *[RECORD_SIZE] * 20)
             took = cluster.loop.time() - began_at
-            slow = cluster.followers[0]
-            leader = cluster.leader
+            slow = followers(cluster)[0]
+            leader = cluster.leader()
             assert on_its_way(leader, [slow]) < 1 << 20
-            await cluster.stop()
+            await cluster.stop_all()
             return took
 
         took: float = on_virtual_time(main)
@@ -239,17 +244,16 @@ def test_paused_follower_catches_up_without_flood(pause_s: int) -> None:
     async def main() -> None:
         # As on a real node, the reserve is much larger than a message.
         # Otherwise messages would be accepted in parts.
-        cluster = NodeCluster(host=host, reserve_size=RESERVE_SIZE)
-        await cluster.start()
-        await cluster.append(100)
+        cluster = await started_cluster(host=host, reserve_size=RESERVE_SIZE)
+        await append(cluster, 100)
         await cluster.loop.pass_time(1)
-        paused = cluster.followers[0]
-        leader = cluster.leader
+        paused = followers(cluster)[0]
+        leader = cluster.leader()
         before = paused.replica.journal.last_index
         cluster.network.pause(paused.name)
         arrived[paused.name].clear()
         for _ in range(200):
-            await cluster.append(*[RECORD_SIZE] * 5)
+            await append(cluster, *[RECORD_SIZE] * 5)
         await cluster.loop.pass_time(pause_s)
         end = leader.replica.journal.last_index
         lacks = sum(
@@ -265,53 +269,50 @@ def test_paused_follower_catches_up_without_flood(pause_s: int) -> None:
         # Allow for the entries, and for heartbeats and notices during the catch-up and the pause.
         allowed = 1.2 * (end - before) + 100 * took_s + 25 * pause_s + 50
         assert counts["frames"] <= allowed, f"{counts['frames']} frames for {end - before} entries"
-        assert cluster.leader is leader, "nobody lost the leadership over it"
-        await cluster.stop()
+        assert cluster.leader() is leader, "nobody lost the leadership over it"
+        await cluster.stop_all()
 
     on_virtual_time(main)
 
 
 @run_by(on_virtual_time)
 async def test_queue_for_stalled_peer_is_bounded() -> None:
-    cluster = NodeCluster(in_flight_size_max=256 << 10)
-    await cluster.start()
-    leader = cluster.leader
-    paused = cluster.followers[0]
+    cluster = await started_cluster(in_flight_size_max=256 << 10)
+    leader = cluster.leader()
+    paused = followers(cluster)[0]
     cluster.network.pause(paused.name)
     most = 0
     for _ in range(300):
-        await cluster.append(*[RECORD_SIZE] * 5)
+        await append(cluster, *[RECORD_SIZE] * 5)
         most = max(most, on_its_way(leader, [paused]))
     assert most < 2 << 20, "a window, one message more, and heartbeats"
     cluster.network.resume(paused.name)
     await cluster.loop.until(
         lambda: paused.replica.raft.last_applied == leader.replica.raft.last_applied, limit_s=20
     )
-    await cluster.stop()
+    await cluster.stop_all()
 
 
 @run_by(on_virtual_time)
 async def test_overload_ends_when_queue_drains() -> None:
     limit = 1 << 20
-    cluster = NodeCluster(replicated_log=ReplicatedLogSettings(proposals_size_max=limit))
-    await cluster.start()
-    log = cluster.leader.log
+    cluster = await started_cluster(replicated_log=ReplicatedLogSettings(proposals_size_max=limit))
+    log = cluster.leader().log
     taken = [log.writes.propose_append(DEFAULT, block()) for _ in range(limit // RECORD_SIZE)]
     with pytest.raises(Overloaded):
         log.writes.propose_append(DEFAULT, block())
     await asyncio.gather(*taken)
     await log.writes.propose_append(DEFAULT, block())
-    await cluster.stop()
+    await cluster.stop_all()
 
 
 def test_step_takes_only_part_of_inbox(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_module, "INBOX_SIZE_PER_STEP", 100)
 
     async def main() -> None:
-        cluster = NodeCluster()
-        await cluster.start()
-        replica = cluster.leader.replica
-        sender = cluster.followers[0].name
+        cluster = await started_cluster()
+        replica = cluster.leader().replica
+        sender = followers(cluster)[0].name
         question = encode(LeadershipQuery(1, 1))
         for _ in range(50):
             replica.frame_received(sender, question)
@@ -321,6 +322,6 @@ def test_step_takes_only_part_of_inbox(monkeypatch: pytest.MonkeyPatch) -> None:
         taken = waiting - len(replica.inbox)
         assert 100 <= taken * len(question) < 100 + len(question)
         await cluster.loop.until(lambda: not len(replica.inbox))
-        await cluster.stop()
+        await cluster.stop_all()
 
     on_virtual_time(main)

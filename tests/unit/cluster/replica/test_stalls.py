@@ -7,8 +7,12 @@ import pytest
 
 from distlog.cluster.replica.stalls import BUCKETS_S, NO_STALLS, Stalls
 from distlog.storage.segment_files import SegmentLimits
-from tests.support.replica_nodes import NodeCluster, on_virtual_time
 from tests.support.running import run_by
+from tests.support.steady_cluster import (
+    append,
+    on_virtual_time,
+    started_cluster,
+)
 
 
 def test_steps_are_counted_by_duration() -> None:
@@ -54,22 +58,21 @@ def test_node_reports_cause_of_stall(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 
     async def main() -> None:
-        cluster = NodeCluster()
-        await cluster.start()
-        await cluster.append(100)
-        leader = cluster.leader
+        cluster = await started_cluster()
+        await append(cluster, 100)
+        leader = cluster.leader()
         before = leader.log.status().stalls
         assert before.count == 0
         assert leader.replica.stalls.steps.count > 10
         # Code outside consensus blocks the loop while an append is waiting.
-        appended = asyncio.ensure_future(cluster.append(100))
+        appended = asyncio.ensure_future(append(cluster, 100))
         await asyncio.sleep(0)
         cluster.loop.advance(0.3)
         await appended
         after = leader.log.status().stalls
         assert after.count == 1
         assert after.longest_s == pytest.approx(0.3)
-        await cluster.stop()
+        await cluster.stop_all()
 
     on_virtual_time(main)
     assert "cause=other work, or the process did not run stalls=1" in caplog.text
@@ -77,9 +80,8 @@ def test_node_reports_cause_of_stall(caplog: pytest.LogCaptureFixture) -> None:
 
 @run_by(on_virtual_time)
 async def test_many_topics_are_described_in_parts() -> None:
-    cluster = NodeCluster()
-    await cluster.start()
-    log = cluster.leader.log
+    cluster = await started_cluster()
+    log = cluster.leader().log
     limits = SegmentLimits(1 << 16, 1 << 8)
     await asyncio.gather(*[log.admin.create_topic(f"t{number:02}", limits) for number in range(24)])
     names = [f"t{number:02}" for number in range(24)]
@@ -91,4 +93,4 @@ async def test_many_topics_are_described_in_parts() -> None:
     await log.admin.create_topic("t105", limits)
     rest = [topic.name for page in pages for topic in page]
     assert rest == [*names[9:10], *names[11:]], "what is gone is left out, what is new too"
-    await cluster.stop()
+    await cluster.stop_all()

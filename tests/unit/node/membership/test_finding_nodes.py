@@ -14,7 +14,9 @@ from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
 from distlog.node.membership.joining import RESPONSE_TIMEOUT_S, SEARCH_DELAY_MAX_S, NodeFinder
 from distlog.node.membership.known_peers import Verdict
-from tests.support.replica_nodes import on_virtual_time
+from tests.support.steady_cluster import (
+    on_virtual_time,
+)
 from tests.support.virtual_loop import VirtualLoop
 
 

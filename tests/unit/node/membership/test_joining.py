@@ -15,7 +15,9 @@ from distlog.node.membership.joining import (
     RESPONSE_TIMEOUT_S,
     JoinRequester,
 )
-from tests.support.replica_nodes import on_virtual_time
+from tests.support.steady_cluster import (
+    on_virtual_time,
+)
 from tests.support.virtual_loop import VirtualLoop
 
 

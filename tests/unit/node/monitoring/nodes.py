@@ -20,8 +20,12 @@ from distlog.server.grpc.handling.calls import Calls, CallStats, OpenStreams
 from distlog.server.grpc.handling.intake import Intake
 from distlog.server.grpc.health import ALIVE, LEADER, READY, SERVING, Health
 from distlog.server.http.monitoring import Page
-from tests.support.replica_nodes import NodeCluster, on_virtual_time
 from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.steady_cluster import (
+    on_virtual_time,
+    started_cluster,
+    steady_cluster,
+)
 from tests.support.virtual_loop import VirtualClock
 
 LOG = log_pb2.DESCRIPTOR.services_by_name["Log"]
@@ -44,7 +48,7 @@ class Served:
 class Monitored:
     """One node of a cluster."""
 
-    def __init__(self, cluster: NodeCluster | SimulatedCluster, name: str) -> None:
+    def __init__(self, cluster: SimulatedCluster, name: str) -> None:
         self.name = name
         self.machine = cluster[name]
         self.log = LogMemory()
@@ -100,20 +104,18 @@ def _words(page: Page) -> tuple[int, str]:
     return page.status, page.body.decode().rstrip("\n")
 
 
-Body = Callable[[NodeCluster, dict[str, Monitored]], Awaitable[None]]
+Body = Callable[[SimulatedCluster, dict[str, Monitored]], Awaitable[None]]
 
 
 def monitored(body: Body, *, formed: bool = True, **settings: Any) -> None:
     """Run a scenario with three nodes that have a leader, or that were not started."""
 
     async def main() -> None:
-        cluster = NodeCluster(**settings)
         if not formed:
-            await body(cluster, {})
+            await body(steady_cluster(**settings), {})
             return
-        await cluster.start()
-        await body(cluster, {name: Monitored(cluster, name) for name in cluster.places})
-        for place in cluster.places.values():
-            place.node.abandon()
+        cluster = await started_cluster(**settings)
+        await body(cluster, {name: Monitored(cluster, name) for name in cluster.machines})
+        cluster.kill_all()
 
     on_virtual_time(main)

@@ -14,8 +14,8 @@ from distlog.records.block import Block
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.partitions import DEFAULT
 from tests.support.paths import ROOT
-from tests.support.replica_nodes import NodeCluster
 from tests.support.running import run_by
+from tests.support.simulated_cluster import SimulatedCluster
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
 PAGE = ROOT / "docs" / "operate" / "monitoring-reference.md"
@@ -32,19 +32,19 @@ def others(nodes: dict[str, Monitored], one: Monitored) -> list[Monitored]:
     return [node for node in nodes.values() if node is not one]
 
 
-async def leading(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def leading(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     assert leader_of(nodes).readyz() == (200, "ready: leading")
     assert leader_of(nodes).livez() == ALIVE
 
 
-async def following(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def following(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     for node in others(nodes, leader_of(nodes)):
         await cluster.loop.until(lambda node=node: node.readyz()[0] == 200)  # type: ignore[misc]
         assert node.readyz() == (200, "ready: following")
         assert node.livez() == ALIVE
 
 
-async def full_disk(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def full_disk(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
     node.machine.disk.capacity = node.machine.disk.used
@@ -56,30 +56,34 @@ async def full_disk(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     await cluster.loop.until(lambda: node.readyz() == (200, "ready: following"))
 
 
-async def slow_sync(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def slow_sync(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     await following(cluster, nodes)
+    # A follower that still syncs a committed entry would be left behind.
+    journals = [node.machine.replica.journal for node in nodes.values()]
+    last_index = max(journal.last_index for journal in journals)
+    await cluster.loop.until(lambda: all(each.durable_index == last_index for each in journals))
     for node in nodes.values():
-        node.machine.disk_delay_s = 8.0
+        node.machine.steady_delay_s = 8.0
     appended = leader_of(nodes).machine.log.writes.propose_append(
         DEFAULT, Block.from_records([b"a"])
     )
     await cluster.loop.pass_time(6.5)
     for node in nodes.values():
-        node.machine.disk_delay_s = 0.001
+        node.machine.steady_delay_s = 0.001
         status, words = node.readyz()
         assert status == 200
         assert words.endswith(": a sync of its journal has waited for 6 s")
     await appended
 
 
-async def left_behind(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def left_behind(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     leader = leader_of(nodes)
     (node, *_) = others(nodes, leader)
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
-    node.machine.disk_delay_s = 8.0
+    node.machine.steady_delay_s = 8.0
     await leader.machine.log.writes.propose_append(DEFAULT, Block.from_records([b"a"]))
     await cluster.loop.pass_time(6.5)
-    node.machine.disk_delay_s = 0.001
+    node.machine.steady_delay_s = 0.001
     problem = "a sync of its journal has waited for 6 s, and the others commit without it"
     assert node.readyz() == (503, f"not ready: recovering: {problem}")
     assert node.livez() == ALIVE
@@ -87,18 +91,18 @@ async def left_behind(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None
     await cluster.loop.until(lambda: node.readyz() == (200, "ready: following"))
 
 
-async def forming(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
-    first, *missing = cluster.places
-    await cluster.start_one(cluster[first])
+async def forming(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
+    first, *missing = cluster.machines
+    await cluster[first].start()
     node = Monitored(cluster, first)
     nodes[first] = node
     waiting = f"not ready: forming: the cluster is not formed yet: waiting for {', '.join(missing)}"
     assert node.readyz() == (503, waiting)
     assert node.livez() == ALIVE
-    cluster[first].node.abandon()
+    cluster[first].kill()
 
 
-async def leaderless(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def leaderless(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     leader = leader_of(nodes)
     for survivor in (leader, others(nodes, leader)[0]):
         gone = others(nodes, survivor)
@@ -115,15 +119,14 @@ async def leaderless(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         await cluster.loop.until(lambda: all(node.readyz()[0] == 200 for node in nodes.values()))
 
 
-async def recovering(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def recovering(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     (away, *_) = others(nodes, leader_of(nodes))
     await cluster.loop.until(lambda: away.readyz()[0] == 200)
-    await away.machine.node.stop()
+    leader = leader_of(nodes)
+    await away.machine.stop()
     for _ in range(40):
-        await leader_of(nodes).machine.log.writes.propose_append(
-            DEFAULT, Block.from_records([b"x" * MIB])
-        )
-    await cluster.start_one(away.machine)
+        await leader.machine.log.writes.propose_append(DEFAULT, Block.from_records([b"x" * MIB]))
+    await away.machine.start()
     again = Monitored(cluster, away.name)
     nodes[away.name] = again
     assert again.readyz()[0] == 503
@@ -138,7 +141,7 @@ async def recovering(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     assert again.machine.replica.raft.last_applied >= int(found[2])
 
 
-async def copying(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def copying(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     copy = CopyStatus("n9", 70, 8 * MIB, 2 * MIB, MIB, "")
     node.machine.node.files.status = lambda: {"copy": copy}
@@ -152,17 +155,17 @@ async def copying(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     assert node.livez() == ALIVE
 
 
-async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def starting(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     limits = SegmentLimits(store_size_max=4096, row_count_max=16)
     for name in ("one", "two"):
         await leader_of(nodes).machine.log.admin.create_topic(name, limits)
     await cluster.loop.until(lambda: node.value("distlog_topics") == 3)
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
-    await node.machine.node.stop()
+    await node.machine.stop()
     # Its disk takes its time.
-    node.machine.disk_delay_s = 3.0
-    begun = asyncio.ensure_future(cluster.start_one(node.machine))
+    node.machine.steady_delay_s = 3.0
+    begun = asyncio.ensure_future(node.machine.start())
     await cluster.loop.pass_time(1.0)
     assert not begun.done()
     again = Monitored(cluster, node.name)
@@ -183,11 +186,11 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     progress = [f"not ready: starting: {number} of 3 partitions are opened" for number in range(3)]
     assert [each for each in shown if "partitions" in each] == progress
     assert "starting" not in again.readyz()[1]
-    again.machine.disk_delay_s = 0.001
+    again.machine.steady_delay_s = 0.001
     await cluster.loop.until(lambda: again.readyz()[0] == 200)
 
 
-async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def removed(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     # This is the view of a removed node that has received its removal entry.
     group = node.machine.replica
@@ -204,24 +207,24 @@ async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     assert node.livez() == ALIVE
 
 
-async def stopping(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def stopping(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     node = leader_of(nodes)
     node.machine.log.refuse_new()
     assert node.readyz() == (503, "not ready: stopping: this node stops")
     assert node.livez() == ALIVE
 
 
-async def failed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+async def failed(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
     node = leader_of(nodes)
     node.machine.node.fail(DiskFailed(path="p", operation="sync", problem="an I/O error"))
     for status, words in (node.livez(), node.readyz()):
         assert status == 503
         assert "this node stops because of an error" in words
         assert "an I/O error" in words
-    node.machine.node.failed.exception()
+    node.machine.kill()
 
 
-ROWS: dict[str, Callable[[NodeCluster, dict[str, Monitored]], Awaitable[None]]] = {
+ROWS: dict[str, Callable[[SimulatedCluster, dict[str, Monitored]], Awaitable[None]]] = {
     "leading": leading,
     "following": following,
     "leading or following, with a full disk": full_disk,
@@ -255,7 +258,7 @@ def test_health_matches_docs_in_every_state(row: str) -> None:
     """Compare the answers of the probes in one state with that state's row in the manual."""
     observed: set[Monitored] = set()
 
-    async def scenario(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+    async def scenario(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
         observed.update(nodes.values())
         await ROWS[row](cluster, nodes)
         # A scenario puts each node that it starts into `nodes`.
@@ -295,7 +298,7 @@ class NoSpares:
 
 @run_by(monitored)
 async def test_descriptor_shortage_is_not_a_full_disk(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     await cluster.loop.until(lambda: node.readyz()[0] == 200)
@@ -313,7 +316,7 @@ async def test_descriptor_shortage_is_not_a_full_disk(
 
 @run_by(monitored)
 async def test_new_leader_reports_apply_progress(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
     leader = leader_of(nodes)
     assert leader.readyz() == (200, "ready: leading")

@@ -26,8 +26,11 @@ from distlog.storage.segment_files import SegmentLimits
 from docs.generate.metrics_page import PAGE, written
 from tests.support.one_node import OneNode, on_node
 from tests.support.partitions import DEFAULT, partition_named
-from tests.support.replica_nodes import NodeCluster
 from tests.support.running import run_by
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.steady_cluster import (
+    append,
+)
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
 # Metrics that a node on virtual time lacks: it has no process, certificate or authorizer, and
@@ -88,9 +91,9 @@ def bases(samples: dict[str, list[object]]) -> set[str]:
 
 @run_by(monitored)
 async def test_each_node_in_process_has_own_metrics(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
-    await cluster.append(100, 2000, 30000)
+    await append(cluster, 100, 2000, 30000)
     await cluster.loop.pass_time(1.0)
     (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     await leader.machine.log.reads.read(DEFAULT, 0, size_max=1 << 20)
@@ -130,7 +133,7 @@ async def test_each_node_in_process_has_own_metrics(
 
 @run_by(monitored)
 async def test_clock_jump_shows_only_on_its_node(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
     clock: Any = nodes["n2"].machine.log.clock._clock
     clock.wall_start_ms += 7_200_000
@@ -158,7 +161,7 @@ def test_histogram_bounds_are_inclusive() -> None:
 def test_excess_topics_are_summed_without_label() -> None:
     more = 7
 
-    async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+    async def body(cluster: SimulatedCluster, nodes: dict[str, Monitored]) -> None:
         (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
         log = leader.machine.log
         limits = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -217,14 +220,14 @@ def test_many_topics_are_scanned_over_scrapes() -> None:
 
 @run_by(monitored)
 async def test_lost_follower_shows_lag_and_disconnect(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
     (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     lost, stays = [node for node in nodes.values() if node is not leader]
     await cluster.loop.pass_time(1.0)
     lost.machine.node.abandon()
     for _ in range(5):
-        await cluster.append(10)
+        await append(cluster, 10)
         await cluster.loop.pass_time(0.1)
     await cluster.loop.until(
         lambda: leader.value("distlog_member_connected", member=lost.name) == 0

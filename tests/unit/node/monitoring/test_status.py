@@ -6,16 +6,19 @@ from distlog import __version__
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.storage.segment_files import SegmentLimits
-from tests.support.replica_nodes import NodeCluster
 from tests.support.running import run_by
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.steady_cluster import (
+    append,
+)
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
 
 @run_by(monitored)
 async def test_any_node_shows_cluster_and_own_state(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
-    await cluster.append(100, 200)
+    await append(cluster, 100, 200)
     await cluster.loop.until(lambda: all(node.readyz()[0] == 200 for node in nodes.values()))
     uptime_s = {name: node.status()["uptime_s"] for name, node in nodes.items()}
     await cluster.loop.pass_time(2.0)
@@ -51,7 +54,7 @@ async def test_any_node_shows_cluster_and_own_state(
 
 @run_by(monitored)
 async def test_status_and_metrics_add_up_partitions(
-    cluster: NodeCluster, nodes: dict[str, Monitored]
+    cluster: SimulatedCluster, nodes: dict[str, Monitored]
 ) -> None:
     (leader,) = [node for node in nodes.values() if node.machine.log.is_leader]
     log = leader.machine.log
