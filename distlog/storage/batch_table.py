@@ -39,6 +39,8 @@ _ROW_CHECKSUM = 11
 AHEAD_MAX_S = (1 << 16) - 1
 # Rows that a search reads at once: a page.
 WINDOW_ROWS = 64
+# `find` reads this many single rows before it searches.
+GUESS_COUNT = 2
 # Rows that a pass over the whole table reads at once: a MiB.
 PIECE_ROWS = 16384
 # Fields that are searched without decoding rows.
@@ -176,9 +178,15 @@ class BatchTable:
             guess: The expected number of the row; a good guess saves reads.
         """
         # If all batches have the same size, the guess is right at once.
-        row = decode_row(self._file.read(guess * ROW_SIZE, ROW_SIZE)) if guess else None
-        if row is not None and row.base_offset <= offset < row.next_offset:
-            return guess, row
+        for _ in range(GUESS_COUNT):
+            row = decode_row(self._file.read(guess * ROW_SIZE, ROW_SIZE)) if guess else None
+            if row is None:
+                break
+            if row.base_offset <= offset < row.next_offset:
+                return guess, row
+            # Otherwise the neighbours of this batch often have its size.
+            distance = (offset - row.base_offset) // max(1, row.record_count)
+            guess = max(0, min(guess + distance, self.row_count - 1))
         number = max(0, self._count_below(offset + 1, _OFFSET, 0, guess) - 1)
         row = self.row(number)
         if not row.base_offset <= offset < row.next_offset:

@@ -172,11 +172,15 @@ def test_the_table_finds_the_batch_of_every_offset(place: tuple[Disk, str]) -> N
         memory.write(number * ROW_SIZE, row.encode())
         offset += count
     table = BatchTable(memory, len(counts))
-    found = [table.find(number)[0] for number in range(100, offset)]
-    assert found == [0] + [1] * 3 + [2] * 2 + [3] * 7
+    for guess in range(len(counts)):
+        found = [table.find(number, guess)[0] for number in range(100, offset)]
+        assert found == [0] + [1] * 3 + [2] * 2 + [3] * 7
     assert [table.find_end_at(end) for end in (1010, 1040, 1060, 1130, 7)] == [0, 1, 2, 3, None]
     with pytest.raises(CorruptBatch, match="has the batch of offset 113"):
         table.find(113)
+    # A row beyond the table's end is a leftover, which no guess may reach.
+    with pytest.raises(CorruptBatch):
+        BatchTable(memory, 3).find(106, 2)
 
 
 # --- The golden example of the legacy format's document
