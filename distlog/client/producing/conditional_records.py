@@ -129,8 +129,8 @@ class ConditionalRecords:
 
 def _can_share(write: Write) -> bool:
     """Tell whether a record is small, and has no argument that concerns its whole batch."""
-    has_place = write.partition is not None or write.expected_offset is not None
-    return not has_place and write.timestamp_ms == NO_TIME and write.size <= RECORD_SIZE_MAX
+    has_target = write.partition is not None or write.expected_offset is not None
+    return not has_target and write.timestamp_ms == NO_TIME and write.size <= RECORD_SIZE_MAX
 
 
 def _attempts(span: Span | None) -> Send:
