@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from collections import ChainMap
 from collections.abc import Callable
 from types import FunctionType, MethodType
 from typing import Any
@@ -85,7 +86,8 @@ class Intercepted:
 def intercept(target: object, prefix: str, notify: Callable[[], None]) -> dict[str, Intercepted]:
     """Wrap every public method of `target` in place.  Return the wrappers by `prefix` and name."""
     found = {}
-    for name, function in (vars(type(target)) | vars(target)).items():
+    attributes = ChainMap(vars(target), *map(vars, type(target).__mro__))
+    for name, function in dict(attributes).items():
         if isinstance(function, FunctionType | MethodType) and not name.startswith("_"):
             wrapper = found[prefix + name] = Intercepted(getattr(target, name), notify)
             is_async = function.__code__.co_flags & inspect.CO_COROUTINE
