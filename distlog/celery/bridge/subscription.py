@@ -61,20 +61,23 @@ class Subscription:
     @property
     def failure(self) -> Exception | None:
         """The error after which no more jobs come."""
-        return None if self._is_stopped else self._source.failure
+        if self._is_stopped:
+            return None
+        source = self._source
+        return source.status.failure if isinstance(source, QueueSession) else source.failure
 
     @property
     def has_lost_lock(self) -> bool:
-        return isinstance(self._source, QueueSession) and self._source.has_lost_lock
+        return isinstance(self._source, QueueSession) and self._source.locks.has_lost_lock
 
     @property
     def has_doubt(self) -> bool:
         """Whether another worker may get a job that this consumer has."""
         session = self._source
-        if not isinstance(session, QueueSession) or not session.has_doubt:
+        if not isinstance(session, QueueSession) or not session.locks.has_doubt:
             return False
         shards = {job.shard for job in self.held.values() if isinstance(job, Job)}
-        return any(map(session.is_in_doubt, shards))
+        return any(map(session.locks.is_in_doubt, shards))
 
     # --- Taking ---
 
@@ -85,11 +88,12 @@ class Subscription:
 
     def return_prefetched(self) -> None:
         if isinstance(self._source, QueueSession):
-            self._source.return_prefetched()
+            self._source.outbox.return_prefetched()
 
     def take(self) -> int | None:
         """Hold a job that has arrived, and return its tag."""
-        job = None if self._is_stopped else self._source.take()
+        source = self._source.program if isinstance(self._source, QueueSession) else self._source
+        job = None if self._is_stopped else source.take()
         if job is None:
             return None
         tag = next(self._tags)
@@ -108,7 +112,7 @@ class Subscription:
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TAKE_TIMEOUT_S):
-                    while not self._source.should_wake:
+                    while not self._source.program.should_wake:
                         self._changed.clear()
                         await self._changed.wait()
             return self.take()
@@ -133,7 +137,9 @@ class Subscription:
                 job, Job
             ):
                 # Unlike `accept`, this waits for no producer: Celery's events are no results.
-                session.settle(job, ACCEPTED, may_linger=request.action is Action.ACCEPT_LATE)
+                session.program.settle(
+                    job, ACCEPTED, may_linger=request.action is Action.ACCEPT_LATE
+                )
             case Action.ACCEPT | Action.ACCEPT_LATE, _:
                 job.accept()
             case Action.REQUEUE, _:
@@ -159,7 +165,7 @@ class Subscription:
             return
         self._is_stopped = True
         if isinstance(self._source, QueueSession):
-            self._source.stop()
+            self._source.program.stop()
         elif self._consumes:
             self._source.consumers.remove(self._notify)
 

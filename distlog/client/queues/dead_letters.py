@@ -9,13 +9,7 @@ from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import Routing
-from distlog.errors import (
-    NoLeader,
-    OutcomeUnknown,
-    TopicExists,
-    TopicNotFound,
-    Unreachable,
-)
+from distlog.errors import NoLeader, OutcomeUnknown, TopicExists, TopicNotFound, Unreachable
 
 # The setting by which a dead-letter topic gains a partition on each shard that needs one.
 GROWS = "distlog.dead.letters.grow.enable"

@@ -92,3 +92,7 @@ def _runs_for(job: Job, function: object, wrapper_count_max: int) -> bool:
     run = function.func if type(function) is partial else function
     context = run.__self__ if type(run) is BuiltinMethodType else None
     return type(context) is contextvars.Context and context.get(CURRENT_JOB) is job
+
+
+def has_orphans(job: Job) -> bool:
+    return not all(call.done() for call in job.orphans)

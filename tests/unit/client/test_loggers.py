@@ -17,7 +17,6 @@ LOGGERS = {
         "groups.rebalancer",
         "groups.results",
         "groups.session",
-        "groups.transactions",
     ],
     "partition_reader": ["consuming.partition_reader"],
     "producer": [
@@ -26,7 +25,7 @@ LOGGERS = {
         "producing.pipeline",
         "producing.session",
     ],
-    "queues": ["queues.slots", "queues.session"],
+    "queues": ["queues.calls", "queues.handover", "queues.session", "queues.slots"],
     "routing": ["transport.login", "transport.routing"],
     "single_records": ["producing.single_records"],
     "table": ["tables.follower", "tables.waits"],

@@ -2,14 +2,14 @@
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming.job import Job, NoSession, WorkerSettings
-from distlog.client.queues.clock import SessionClock
 from distlog.client.queues.flow import (
     HELD_COUNT_MAX,
     PREFETCH_AUTO_MAX,
     PREFETCH_SIZE_MAX,
+    TURN_S,
     JobFlow,
 )
-from distlog.client.queues.streams import TURN_S, QueueStream
+from distlog.client.queues.streams import QueueStream, SessionClock
 
 
 class Worker:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from distlog import NULL, Client, Job, SyncClient
-from distlog.client.queues.session import QueueSession
+from distlog.client.queues.calls import WorkMessages
 from distlog.errors import (
     GroupProtocolMismatch,
     InvalidRequest,
@@ -81,20 +81,20 @@ async def test_async_handler_is_retried(topic: str, distlog: Cluster) -> None:
 def test_lost_confirmation_spends_no_attempt(
     log: SyncClient, topic: str, monkeypatch, ordered: bool
 ) -> None:
-    confirmed = QueueSession._confirmed
+    confirmed = WorkMessages.confirm
     attempts = []
 
-    def break_once(session, stream, message) -> None:
+    def break_once(messages, stream, message) -> None:
         if stream.sent[0].outcomes:
-            monkeypatch.setattr(QueueSession, "_confirmed", confirmed)
+            monkeypatch.setattr(WorkMessages, "confirm", confirmed)
             raise Unreachable("the leader", "the stream broke")
-        confirmed(session, stream, message)
+        confirmed(messages, stream, message)
 
     def fail(job: Job) -> None:
         attempts.append(job.attempt)
         job.retry(0.001)
 
-    monkeypatch.setattr(QueueSession, "_confirmed", break_once)
+    monkeypatch.setattr(WorkMessages, "confirm", break_once)
     log.queue(topic, group=topic, attempts=3, ordered=ordered, until_empty=True).run(fail)
     assert attempts == [1, 2, 3]
 

@@ -188,7 +188,7 @@ def test_job_waits_unbegun_while_handlers_block_the_loop(log, distlog):
             jobs = client.queue(distlog.topic, group=distlog.topic, until_empty=True)
 
             def handle(job):
-                held = list(jobs._session._streams[0].held.values())
+                held = list(jobs._session._flow.streams[0].held.values())
                 begun.append([each for each in held if each.is_taken and not each.confirmation])
 
             await jobs.run(handle, concurrency=5)
@@ -395,6 +395,6 @@ def test_failed_session_hands_out_no_job_before_its_loop_runs():
         "jobs", "mail", {}, timeout_s=1.0, outage_timeout_s=1.0, is_embedded=False
     )
     session = QueueSession(None, settings, "worker", lambda: None, UnacknowledgedRecords())
-    session._flow.ready.append(Job(session, "jobs", 0, 1, log_pb2.Job(offset=0)))
-    session.fail(WorkerStuck("mail", "a job"))
-    assert session.take() is None
+    session._flow.ready.append(Job(session.program, "jobs", 0, 1, log_pb2.Job(offset=0)))
+    session.program.fail(WorkerStuck("mail", "a job"))
+    assert session.program.take() is None
