@@ -71,7 +71,7 @@ INTERNAL = {
     "Producer": {"admission", "pipeline", "session"},
 }
 # Parameters that only distlog passes.  `*given` holds the positional arguments of overloads.
-INTERNAL_PARAMETERS = {"self", "cls", "is_in_loop", "given"}
+INTERNAL_PARAMETERS = {"self", "cls", "given"}
 # Special methods with results and errors of their own.  A class's docstring explains the others.
 SPECIAL = {"__anext__", "__call__", "__next__"}
 # The classes that programs construct.  They get all others from calls.

@@ -11,9 +11,14 @@ from dataclasses import dataclass
 
 from distlog.client.batches import NO_RECORDS, Batch
 from distlog.client.group_values import TopicPartition
-from distlog.client.groups.progress import ASSIGNED, CollectedRecords, HeldPartition, MemberProgress
+from distlog.client.groups.progress import (
+    ASSIGNED,
+    CollectedRecords,
+    HeldPartition,
+    MemberProgress,
+    MemberStatus,
+)
 from distlog.client.groups.results import GroupResults
-from distlog.client.groups.status import MemberStatus
 from distlog.client.process.callback_thread import is_main_thread
 from distlog.client.process.interruptions import last_uncaught
 from distlog.client.process.loop_thread import call_soon
@@ -85,45 +90,45 @@ class ProgramInputs:
 
         Returns None if that record has not arrived: call `RecordWaits.wait`.
         """
-        # These lines run for every record, so without producers they call no Python function.
-        self._status.request_count += 1
+        # These lines run for every record, so without producers they call no function.
+        status = self._status
+        status.request_count += 1
         current = self._progress.current
         if self._progress.collected is not None or current is None:
             return None
         held = current.held
-        taken = current.taken
         backlog = self._backlog
-        if backlog.producers and held.position != taken:
+        if backlog.producers and held.position != current.taken:
             self._results.end_input(held, held.position or 0)
         if backlog.failed_at > self._results.losses_seen_at:
             return None
-        held.position = taken
-        if (
-            held.state is not ASSIGNED
-            or self._status.failure is not None
-            or self._status.is_stopped
-        ):
+        held.position = current.taken
+        if held.state is not ASSIGNED or status.failure is not None or status.is_stopped:
             return None
-        # If Ctrl-C interrupts the next lines, the next call decodes the records again, and loses
-        # none.
-        records = current.records
+        try:
+            for record in current.records:
+                current.taken = record.offset + 1
+                current.is_in_loop = is_in_loop
+                return record
+        except BaseException:
+            # A signal handler has raised, and the iterator may have passed a record.
+            current.records = NO_RECORDS
+            raise
+        # If Ctrl-C interrupts the next lines, the next call decodes the records again.
         current.records = NO_RECORDS
-        record = next(records, None)
-        if record is None:
-            if taken >= current.batch.wanted.stop:
-                return None
-            records, current.decoded_end = current.batch.decode_from(taken)
-            record = next(records, None)
-            if record is None:
-                # These offsets are a gap.
-                held.position = current.decoded_end
-                current.taken = current.decoded_end
-                return None
-            held.note_input(taken)
-        current.taken = record.offset + 1
-        current.is_in_loop = is_in_loop
-        current.records = records
-        return record
+        if current.taken >= current.batch.wanted.stop:
+            return None
+        records, current.decoded_end = current.batch.decode_from(current.taken)
+        for record in records:
+            held.note_input(current.taken)
+            current.taken = record.offset + 1
+            current.is_in_loop = is_in_loop
+            current.records = records
+            return record
+        # These offsets are a gap.
+        held.position = current.decoded_end
+        current.taken = current.decoded_end
+        return None
 
     def take_batch(
         self, is_in_loop: bool = False, record_count_max: int | None = None
@@ -162,13 +167,13 @@ class ProgramInputs:
         if self._progress.collected is not None and self._progress.collected.is_interrupted:
             self._progress.collected.is_returned = False
 
-    def take_collected(self, *, is_in_block: bool) -> list[Record]:
+    def take_collected(self) -> list[Record]:
         """Return the records that `collect` has gathered.  They are then in progress."""
         collected = self._progress.collected
         if collected is None or self._status.is_closed:
             return []
         collected.earlier_error = last_uncaught()
-        collected.is_watched = is_main_thread() and not is_in_block
+        collected.is_watched = is_main_thread() and not self._status.is_in_block
         collected.is_returned = True
         if not collected.records:
             self._progress.collected = None

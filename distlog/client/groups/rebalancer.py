@@ -13,9 +13,14 @@ from distlog.client.group_values import CALLED_BACK_BY, GroupSettings, OnChange,
 from distlog.client.groups.commits import Committer
 from distlog.client.groups.fetcher import Fetcher, cancel_read
 from distlog.client.groups.member import OUTDATED, GroupMembership
-from distlog.client.groups.progress import ASSIGNED, HeldPartition, MemberProgress, PartitionState
+from distlog.client.groups.progress import (
+    ASSIGNED,
+    HeldPartition,
+    MemberProgress,
+    MemberStatus,
+    PartitionState,
+)
 from distlog.client.groups.results import GroupResults
-from distlog.client.groups.status import MemberStatus
 from distlog.client.transport.attempts import RETRIED
 from distlog.errors import DistlogError, OffsetsPending
 

@@ -60,7 +60,7 @@ async def test_embedded_handler_without_await_commits(tmp_path: Path) -> None:
                 offsets.append(record.offset)
                 block(1.2 if record.offset == 1 else 0.06)
                 if record.offset == 4:
-                    assert records._session._progress.held["default", 0].committed
+                    assert records._session.progress.held["default", 0].committed
         assert offsets == [0, 1, 2, 3, 4]
 
 
