@@ -24,6 +24,7 @@ from distlog.client.records import block_of, encoded, form_of
 from distlog.client.transport.attempts import (
     Deadline,
     is_unknown_call,
+    key_wait_ms,
     naming_transactions,
     write_error,
 )
@@ -284,7 +285,7 @@ async def transact(
     span: Span | None = None,
     wait_max_ms: int = 0,
 ) -> log_pb2.TransactResponse:
-    """Make one attempt at a node.  `wait_max_ms` is the field of TransactIf."""
+    """Make one attempt at a node.  `wait_max_ms` replaces the usual wait of TransactIf."""
 
     async def call(commit: log_pb2.CommitOffsetsRequest | None) -> log_pb2.TransactResponse:
         try:
@@ -293,7 +294,10 @@ async def transact(
                 metadata = size_metadata(plain.ByteSize())
                 return await attempt(span, node, node.log.Transact, plain, timeout_s, metadata)
             request = log_pb2.TransactIfRequest(
-                appends=appends, commit=commit, conditions=conditions, wait_max_ms=wait_max_ms
+                appends=appends,
+                commit=commit,
+                conditions=conditions,
+                wait_max_ms=wait_max_ms or key_wait_ms(timeout_s),
             )
             metadata = size_metadata(request.ByteSize())
             return await attempt(span, node, node.log.TransactIf, request, timeout_s, metadata)

@@ -1,13 +1,14 @@
 """The methods of `Client` that read the records of one key, by ConsumeKey."""
 
+from collections.abc import Awaitable
 from typing import Literal
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.admin import AdminCalls
 from distlog.client.arguments import bytes_of, check_texts, topic_name, whole_number
 from distlog.client.producing.partitioning import KnownPartitions
-from distlog.client.transport.attempts import naming_transactions
-from distlog.client.transport.nodes import attempt_of
+from distlog.client.transport.attempts import key_wait_ms, naming_transactions
+from distlog.client.transport.nodes import RemoteNode, attempt_of
 from distlog.client.transport.placement import forget_placement, placement_of, read_partition
 from distlog.client.transport.responses import record_of
 from distlog.client.transport.routing import Routing
@@ -102,7 +103,12 @@ class KeyMethods(AdminCalls):
         routing = self._routing
         topic = request.topic
         deadline = self._deadline()
-        attempt = attempt_of(lambda node: node.log.ConsumeKey, request)
+        send = attempt_of(lambda node: node.log.ConsumeKey, request)
+
+        def attempt(node: RemoteNode, timeout_s: float) -> Awaitable[log_pb2.ConsumeKeyResponse]:
+            request.wait_max_ms = key_wait_ms(timeout_s)
+            return send(node, timeout_s)
+
         while True:
             if routing.shards.by_number:
                 # The shard of a wrong partition may be down.

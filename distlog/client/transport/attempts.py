@@ -75,6 +75,8 @@ PAUSE_FACTOR_MAX = 20
 # A node would hardly answer in time, and the outcome of an unanswered write is unknown.
 LAST_ATTEMPT_S = 0.25
 LAST_ATTEMPT_PART = 1 / 8
+# The time for a refusal to reach the client.
+ANSWER_TIME_S = 0.5
 OnRetry = Callable[[DistlogError], None]
 # Gets a failure that can be retried, and the seconds for which its call has failed by now.
 RetryListener = Callable[[DistlogError, float], None]
@@ -170,6 +172,14 @@ CONNECT_PROBLEMS = (
 def is_retried(error: DistlogError) -> bool:
     """Return whether another attempt of a write may succeed."""
     return isinstance(error, RETRIED)
+
+
+def key_wait_ms(timeout_s: float) -> int:
+    """Return how long a node may wait in a call by key, so that its refusal still arrives in time.
+
+    A call that may be slow on the line has no deadline of gRPC, from which the node could tell.
+    """
+    return math.ceil(1000 * max(timeout_s - ANSWER_TIME_S, timeout_s / 2)) or 1
 
 
 @contextmanager

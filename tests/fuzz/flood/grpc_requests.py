@@ -284,6 +284,7 @@ def consume_key(draw: Draw) -> Fields:
         "offset": draw.unsigned(0, 64),
         "latest_only": draw.flag(),
         "from_earliest": draw.flag(),
+        "wait_max_ms": draw.unsigned(0),
         "consistency": draw.signed(0),
     }
 

@@ -10,7 +10,7 @@ import distlog as package
 from distlog import SyncClient, partition_of_key
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.cli.main import main
-from distlog.errors import KeyChanged
+from distlog.errors import KeyChanged, TransactionOpen
 
 INDEXED = {"distlog.key.index.enable": "true"}
 KEYS = [b"user %d" % number for number in range(20)]
@@ -45,6 +45,24 @@ def test_librdkafka_deletes_a_key_or_is_refused(distlog, configs):
         assert not any(kafka_errors(distlog.kafka_address, topic, None, **settings).values())
         for record in log.consume(topic, end="latest"):
             assert record.partition == partition_of_key(record.key, 4)
+
+
+def test_node_names_an_open_transaction_before_the_client_gives_up(distlog):
+    """These calls have no deadline of gRPC, because they may be slow on the line."""
+    topic = f"{distlog.topic}-keys"
+    with SyncClient(distlog.address) as log:
+        log.create_topic(topic, configs=INDEXED)
+    producer = Producer({"bootstrap.servers": distlog.kafka_address, "transactional.id": topic})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(topic, b"v", b"k")
+    assert producer.flush(30) == 0
+    with SyncClient(distlog.address, timeout_s=2) as log:
+        with pytest.raises(TransactionOpen, match=topic):
+            log.last_record(topic, b"k")
+        with pytest.raises(TransactionOpen, match=topic):
+            log.produce(topic, bytes(500_000), key=b"k", if_offset=-1)
+    producer.abort_transaction(30)
 
 
 def test_commands(distlog, tmp_path, capfd):

@@ -45,9 +45,7 @@ class KeyCalls:
             for each in request.conditions
         ]
         complete = partial(self._transact.completed, request=request)
-        wait_s = within_time_left(self._limits.read_timeout_s)
-        if request.wait_max_ms:
-            wait_s = min(wait_s, request.wait_max_ms / 1000)
+        wait_s = self._wait_s(request.wait_max_ms)
         try:
             outcome = await self._log.key_conditions.propose(appends, conditions, complete, wait_s)
         except DistlogError as error:
@@ -79,7 +77,7 @@ class KeyCalls:
         if not request.HasField("partition"):
             name = TopicPartition(topic, home_of(request.key, partition_count))
         reads = self._log.key_reads
-        limit = reads.limit([name], within_time_left(self._limits.read_timeout_s))
+        limit = reads.limit([name], self._wait_s(request.wait_max_ms))
         if request.latest_only:
             last = await reads.last_record(name, request.key, limit)
             page = KeyPage([] if last is None else [last], None)
@@ -93,6 +91,11 @@ class KeyCalls:
             partition_count=partition_count,
             topic_id=self._log.reads.topic_id(topic),
         )
+
+    def _wait_s(self, wait_max_ms: int) -> float:
+        """Return the limit for the waits of a request with this field."""
+        wait_s = within_time_left(self._limits.read_timeout_s)
+        return min(wait_s, wait_max_ms / 1000) if wait_max_ms else wait_s
 
 
 @contextlib.contextmanager
