@@ -1,7 +1,7 @@
 """The side of a member that runs in the program's thread.  It takes no lock, and never waits.
 
 A record counts as processed when the program asks for the next record.  Until then it is
-"in progress".  Only this side, and `RecordWaits.collect` while the program waits for it, advance
+"in progress".  Only this side, and `Fetcher.collect` while the program waits for it, advance
 in the current batch.
 """
 
@@ -22,7 +22,6 @@ from distlog.client.groups.results import GroupResults
 from distlog.client.process.callback_thread import is_main_thread
 from distlog.client.process.interruptions import last_uncaught
 from distlog.client.process.loop_thread import call_soon
-from distlog.client.results.backlog import UnacknowledgedRecords
 from distlog.client.values import Record
 from distlog.errors import InvalidRequest
 
@@ -36,7 +35,6 @@ class ProgramInputs:
     _status: MemberStatus
     _progress: MemberProgress
     _results: GroupResults
-    _backlog: UnacknowledgedRecords
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
@@ -88,7 +86,7 @@ class ProgramInputs:
     def take_record(self, is_in_loop: bool = False) -> Record | None:
         """Mark the records in progress as processed, and return the next record.
 
-        Returns None if that record has not arrived: call `RecordWaits.wait`.
+        Returns None if that record has not arrived: call `Fetcher.wait`.
         """
         # These lines run for every record, so without producers they call no function.
         status = self._status
@@ -97,7 +95,7 @@ class ProgramInputs:
         if self._progress.collected is not None or current is None:
             return None
         held = current.held
-        backlog = self._backlog
+        backlog = self._results.backlog
         if backlog.producers and held.position != current.taken:
             self._results.end_input(held, held.position or 0)
         if backlog.failed_at > self._results.losses_seen_at:

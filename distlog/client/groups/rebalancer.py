@@ -42,8 +42,6 @@ class Rebalancer:
     _committer: Committer
     _settings: GroupSettings
     _run_callback: RunCallback
-    # Whether the group begins at the end of a topic without a committed offset.
-    starts_at_end: bool = False
     # Whether a callback is due or running.
     is_in_callback: bool = False
 
@@ -147,7 +145,7 @@ class Rebalancer:
         if new:
             generation = member.generation
             try:
-                offsets = await member.fetch(new, begin_at_end=self.starts_at_end)
+                offsets = await member.fetch(new, begin_at_end=self._status.starts_at_end)
             except OUTDATED:
                 # The partitions were reassigned, and the new assignment is about to arrive.
                 return

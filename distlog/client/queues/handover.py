@@ -40,7 +40,7 @@ class WorkerState(Enum):
     LEFT = auto()
 
 
-@dataclass(eq=False, repr=False)
+@dataclass(slots=True, eq=False, repr=False)
 class WorkerStatus:
     """Any thread reads the fields.  Only the session's loop writes them, except `is_stopped`."""
 
@@ -86,13 +86,13 @@ class WorkerStatus:
         self.on_change()
 
 
-@dataclass(eq=False, repr=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Outbox:
     """Queues outcomes at their streams, and decides when the senders wake up."""
 
     _status: WorkerStatus
     _flow: JobFlow
-    _pending: PendingJobs
+    pending: PendingJobs
     # Whether an outcome waits that must not linger.
     is_urgent: bool = False
     # Whether `wake` has already scheduled a wake-up of the senders.
@@ -137,8 +137,8 @@ class Outbox:
 
     def wake_senders(self) -> None:
         self._must_send = False
-        if self._pending:
-            self._pending.added.set()
+        if self.pending:
+            self.pending.added.set()
         for stream in self._flow.streams.values():
             stream.work.set()
 

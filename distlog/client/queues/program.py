@@ -19,7 +19,6 @@ from distlog.client.consuming.job import (
     HeldRetry,
     Job,
     Outcome,
-    WorkerSettings,
     retry_of,
 )
 from distlog.client.process.callback_thread import is_main_thread
@@ -31,7 +30,6 @@ from distlog.client.process.interruptions import (
 )
 from distlog.client.queues.flow import JobFlow
 from distlog.client.queues.handover import Outbox, WorkerStatus
-from distlog.client.queues.pending_jobs import PendingJobs
 from distlog.client.queues.streams import TICK_S, JobLocks, SessionClock
 from distlog.client.results.backlog import Loss
 from distlog.errors import InvalidRequest, OutcomeUnknown
@@ -61,13 +59,14 @@ class ProgramJobs:
     locks: JobLocks
     _clock: SessionClock
     _flow: JobFlow
-    _pending: PendingJobs
     _outbox: Outbox
     # Leaves the queue because of an error.  Must be called in the session's loop.
     _leave: Callable[[Exception], None]
 
     def __post_init__(self) -> None:
-        self._backlog = self._pending.backlog
+        # Only the queue's topics and configs change later, and jobs need neither.
+        self.settings = self.status.settings
+        self._backlog = self._outbox.pending.backlog
         self.demand = self._flow.demand
         self.wake = self._outbox.wake
         # Whether the program has entered the worker's `with` block.
@@ -86,10 +85,6 @@ class ProgramJobs:
         self.handler_checks: list[Callable[[], bool]] = []
         # The jobs to give back after Ctrl-C at a prompt.
         self.in_work: InWork | None = None
-
-    @property
-    def settings(self) -> WorkerSettings:
-        return self.status.settings
 
     def take(self) -> Job | None:
         """Return a job if one has arrived.  Raises the failure of the session."""
@@ -183,11 +178,11 @@ class ProgramJobs:
     def accept(self, job: Job, outcome: Outcome = ACCEPTED) -> Confirmation:
         """Accept a job as soon as its results are acknowledged.  Raises the errors of `settle`."""
         may_wait = job.confirmation is None and self.status.is_open and self.status.failure is None
-        if not (may_wait and self._pending.must_wait(job)):
+        if not (may_wait and self._outbox.pending.must_wait(job)):
             return self.settle(job, outcome)
         confirmation = Confirmation(outcome, self._backlog.loop)
         job.confirmation = confirmation
-        self._pending.add(job, is_own_accept=outcome is ACCEPTED)
+        self._outbox.pending.add(job, is_own_accept=outcome is ACCEPTED)
         if self.status.has_left:
             confirmation.end(OutcomeUnknown("the worker was closed meanwhile"))
         self.wake(may_collect=outcome is SUCCEEDED)
