@@ -40,6 +40,10 @@ def read_blocks(
     `step_count_max` steps of a walk.
     """
     frames = b"".join(blocks)
+    is_structured = attributes & ATTRIBUTE_STRUCTURED
+    if is_structured and ROUND_STEP_COUNT * _first_header_count(frames) > step_count_max:
+        # The other records are probably alike, so give up before any work.
+        raise Malformed
     try:
         ends = frame_ends(frames, sum(record_counts))
     except FramesMalformed:
@@ -50,11 +54,20 @@ def read_blocks(
         if (block_ends != np.array(list(map(len, blocks))).cumsum()).any():
             raise Malformed
     contents = Fields(starts, ends - starts)
-    if attributes & ATTRIBUTE_STRUCTURED:
+    if is_structured:
         return _read_messages(frames, contents, step_count_max)
     zeros = np.zeros_like(ends)
     none = Fields(zeros[:0], zeros[:0])
     return RecordFields(frames, Fields(starts, zeros - 1), contents, zeros, none, none)
+
+
+def _first_header_count(frames: bytes) -> int:
+    end = min(PREFIX_SIZE + int.from_bytes(frames[:PREFIX_SIZE], "little"), len(frames))
+    position = PREFIX_SIZE
+    if position < end and frames[position] == tags.KEY:
+        _, position = _field_at(frames, position)
+    found, _ = _walk_headers(frames, position, end)
+    return len(found)
 
 
 def _read_messages(frames: bytes, messages: Fields, step_count_max: float) -> RecordFields:
@@ -140,15 +153,21 @@ def _walk_headers(frames: bytes, position: int, end: int) -> tuple[list[tuple[in
     """Return the start and the size of a record's headers from `position` on, and their end."""
     found = []
     while position < end and frames[position] == tags.HEADER:
-        try:
-            _, start, next_position = read_field(frames, position)
-        except DecodeError:
-            raise Malformed from None
-        if 7 * (start - position - 2) > SIZE_SHIFT_MAX:
-            raise Malformed
+        start, next_position = _field_at(frames, position)
         found.append((start, next_position - start))
         position = next_position
     return found, position
+
+
+def _field_at(frames: bytes, position: int) -> tuple[int, int]:
+    """Return the start and the end of the contents of one field."""
+    try:
+        _, start, end = read_field(frames, position)
+    except DecodeError:
+        raise Malformed from None
+    if 7 * (start - position - 2) > SIZE_SHIFT_MAX:
+        raise Malformed
+    return start, end
 
 
 def _check_texts(frames: bytes, names: Fields) -> None:

@@ -32,6 +32,7 @@ INTERNAL = {
     "Batch": {
         "count_records",
         "decode_from",
+        "decode_singly",
         "from_offset",
         "is_gap",
         "of_several",

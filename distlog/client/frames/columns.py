@@ -1,7 +1,7 @@
 """Builds Arrow tables of raw records from batches of every format.
 
 NumPy finds where the keys, values and headers of a large batch lie, and Arrow copies them out.
-Small and unusual batches are decoded by `decode_from`, which also reports malformed records.
+Small and unusual batches go through `decode_singly`, which also reports malformed records.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -81,7 +81,7 @@ class TableBuilder:
         is_large = len(wanted) >= COLUMNS_COUNT_MIN and not are_tiny(stored)
         found = read_piece(stored, wanted, UNPACKED_PART_SIZE) if is_large else None
         if found is None:
-            decoded, stop = replace(part, wanted=wanted).decode_from(offset)
+            decoded, stop = replace(part, wanted=wanted).decode_singly(offset)
             records = list(decoded)
             self._loose += records
             self._size += sum(PREFIX_SIZE + len(field) for field in _fields(records))

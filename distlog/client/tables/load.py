@@ -176,7 +176,7 @@ class TopicLoad:
                 columns, stop = found
                 count = self.contents.apply_columns(batch.partition, columns)
             else:
-                records, stop = batch.decode_from(offset)
+                records, stop = batch.decode_singly(offset)
                 count = self.contents.apply(batch.partition, records)
             self._has_skipped |= count < stop - offset
         self.positions[batch.partition] = stop

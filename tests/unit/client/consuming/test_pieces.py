@@ -5,7 +5,6 @@ from random import Random
 
 import numpy  # noqa: F401 (A client uses NumPy only once it is loaded.)
 import pytest
-from distlog.server.grpc.log.rendering import serialized_run
 
 from distlog import NULL
 from distlog.client import batches
@@ -13,6 +12,7 @@ from distlog.client.batches import batch_of, columns_from
 from distlog.errors import AnswerInvalid
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block, crc32c
 from distlog.records.kafka.header import LOG_APPEND_TIME
+from distlog.server.grpc.log.rendering import serialized_run
 from tests.support.gaps import sparse_batch
 from tests.support.mixed_blocks import block_of, drawn_records, message_of
 from tests.support.record_batches import ENCODERS, InputRecord, encoded
