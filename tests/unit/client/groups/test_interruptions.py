@@ -27,11 +27,16 @@ def rest_by_record(program, _current):
 
 
 def rest_by_take(_program, current):
-    return [record.offset for record in current.take_records(END)]
+    offsets = []
+    while current.taken < END:
+        offsets += [record.offset for record in current.take_records(END)]
+    return offsets
 
 
 @pytest.mark.parametrize("rest", [rest_by_record, rest_by_take])
-def test_no_record_is_lost_or_repeated(log, rest):
+def test_no_record_is_lost_or_repeated(log, rest, monkeypatch):
+    # The run is decoded in parts, so a signal can also come between two parts.
+    monkeypatch.setattr("distlog.client.batches.PART_COUNT", 2)
     with log.consume(group=rest.__name__, auto_commit=False) as records:
         # The first batch comes alone, and the others as a run.
         next(records)
