@@ -8,6 +8,7 @@ The core, from the bottom up.  It imports no feature.
     replica          drives the voter from the event loop
     forwarding       carries calls from one member to another
     pipes            the same for relayed gRPC calls
+    rounds           starts the rounds of background work
     access           the policy, users and quotas
     reads            reads of local and archived segments, and the status of a node
     writes           proposes appends and other commands
@@ -30,7 +31,6 @@ The features.  A new one also needs a line in the import contract of the core (p
     compaction       keeps the last record of each key
     archive          moves old segments to an object store
     backups          reads out the state of one point in time
-    rounds           starts the background work of retention, compaction and the archive
 
 Above both:
 

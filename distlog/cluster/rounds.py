@@ -1,4 +1,4 @@
-"""The loop that retention, compaction and archiving share.
+"""The loop of background work, such as retention, compaction and archiving.
 
 A job runs one round at a time, and the replica's tick starts the rounds.
 

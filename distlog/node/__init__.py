@@ -13,4 +13,17 @@ security_setup  TLS, logins and authorization, as the settings say
 serve           a node as a process, with `kafka_port`, `console_port`, `logs` and `allocator`
 child           child processes, for `cleaner_process` and `schema_process`
 embedded        `distlog.open`: a node inside a program
+
+Invariants
+- A node that a member has refused as an old copy takes part in no election.  It stores that refusal
+  and stops, unless it runs with `--durability os`
+  (docs/decisions/membership.md#other-nodes-detect-a-cloned-data-directory).
+- Nodes share no state, so three can run in one test.  The adapter loads a private copy of
+  pysyncobj's main module, and points its clock and random generator at the node that is about to
+  call it.
+
+These globals belong to the process: its pending DNS lookups and marked sockets (`base`), its open
+clients (client/process/forks.py), the directories of `distlog.open`, the copies of stored errors
+(client/process/stored_errors.py), the bridges of `celery` and the deadline of each thread's send,
+and a few locks around libraries.
 """

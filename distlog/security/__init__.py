@@ -29,6 +29,8 @@ runs, the node keeps the old content and logs the problem.  Once the policy has 
 denies every call that no rule allows, that a rule denies, or that it cannot decide.  A node
 without rules denies them too, if another node of its cluster has had a policy file.
 The audit log contains nothing from requests except names of topics, and signed claims of tokens.
+With TLS, a node's certificate must name the node, unless `--tls-peer-name` relaxes that.  Nodes
+refuse clients on the peer port, even if the same CA signed their certificates.
 
 Deliberately absent: revocation lists; use certificates and tokens with a short lifetime instead.
 """

@@ -30,8 +30,11 @@
 
 Invariants
 - The same entries give the same state, and the same files, on every node.  Applying an entry reads
-  no clock, no random number and no local setting.
+  no clock, no random number and no local setting.  Segment sizes are replicated.
 - Logs hold committed records only, so a change of leader never shortens a log.
+- Only `AppendMirrored` adds records to a mirror topic, and an ordinary topic never becomes one.  So
+  each of its offsets holds the source's record, or none
+  (docs/decisions/backups.md#mirroring-preserves-offsets).
 
 Any change to the effect of an entry requires a new cluster level (base/levels.py).
 """

@@ -44,6 +44,16 @@ Invariants
 - The index is a cache, and is rebuilt from the store where it is wrong.
 - A sealed segment never changes, and never becomes active again while the log is open.  Its files
   are removed only when they lie below a durable start offset and no plan holds them.
+- A start never cuts what a checkpoint covers, or what the journal is known to have synced.  It
+  drops the journal's torn tail.  Once a second, a node records how far its journal is synced
+  (`journal_marks`), so a lost end does not pass for a torn tail.  A node reports any other damage
+  and keeps the file.  With a damaged journal it does not start.
+- A node starts only with its own journal, of its latest run.  A journal directory and its data
+  directory name each other, and count their starts (`journal_directory`).  No rename or link
+  crosses between them.  Some older copies go unnoticed
+  (docs/operate/cluster-reference.md#older-copies-that-a-node-cannot-detect).
+- Readers decode a stored batch under `StoredBatch.guard`.  A malformed batch then raises
+  CorruptBatch, as a damaged one does.  A move copies batches without decoding them.
 
 Deliberately absent: an event loop, threads, timeouts, and locks (the caller decides which thread
 runs what); retries of a failed sync (the process must stop); compression; lookup by key; the

@@ -21,9 +21,10 @@ Otherwise the client names the member in a header, and an *entry* relays the cal
        +------- given address, or proven member --> entry -- peer port --^
 
 Invariants
-- Only the given addresses choose the cluster.  They need no proof.
-- An unproven advertised address gets no login.  It gets only `GetServers`, and also `Status` and
-  `Members` if its node has the expected id and no cluster yet.
+- Only the given addresses choose the cluster.  They need no proof
+  (docs/decisions/routing.md#a-client-verifies-each-advertised-address).
+- An unproven advertised address gets no login and no record.  It gets only `GetServers`, and also
+  `Status` and `Members` if its node has the expected id and no cluster yet.
 - A proof belongs to one connection.  It ends when a call finds that connection not ready, because
   channels reconnect in silence.  Announcements and hints prove nothing.
 - A question about an address (`NodePool.at`) goes to that address, without the header.

@@ -6,4 +6,9 @@
     inventory   finds the archived segments that the store has lost
 
 The archiver works in rounds, and keeps the invariants of `cluster/rounds.py`.
+
+Invariants
+- A segment is archived before it is dropped.  Nodes drop a segment for a local limit only after the
+  leader has checked its object, and every connected member of the shard has read from it.
+- Writes never wait for the store.
 """

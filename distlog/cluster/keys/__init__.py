@@ -12,6 +12,8 @@ So it knows all records that can precede its next entry.  By log matching, that 
 after exactly these records, and a condition that the leader has checked holds where it is applied.
 
 Invariants
+- Every record of an indexed topic is in its key's partition.
+- Only the leader checks a condition on a key (docs/decisions/keys.md).
 - An index only names candidates.  All answers come from the log, so dropping it changes none.
 - Every record with a key, from the partition's start to the index's end, has a row.  A damaged
   batch stops the index, which never skips one.

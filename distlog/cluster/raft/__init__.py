@@ -20,7 +20,9 @@ Invariants
 - The newest configuration in the journal is in force, committed or not (`ConfigurationLog`).
 - A voter accepts an entry only while its reserve of disk space covers all its unapplied entries.
   `Space.admissible` has the exceptions.
+- No flag disables a rule.  Tests build a node without one, and see it fail.
 
 Deliberately absent: sockets, timers, threads, files other than the journal, and the meaning of
-commands.  Of `state`, this package imports only `entry` and `configuration`.
+commands.  Of `state`, this package imports only `entry` and `configuration`, and of `storage` only
+the journal.
 """

@@ -29,6 +29,8 @@ Invariants
   the leader sends it heartbeats.
 - A node trusts a peer's bytes only if they match the batch table, the table matches the peer's
   list, and both match the checkpoint.
+- No repair destroys the only copy.  Data that a repair does not serve stays among its replaced
+  files (docs/decisions/recovery.md#a-repair-quarantines-records-instead-of-deleting-them).
 
 Deliberately absent: durable transfer state on the source, a file that lists staged segments,
 pushing, and compression.

@@ -11,4 +11,6 @@
 
 Only `cluster.replica` changes the members, by journal entries.
 This package takes no part in votes, and uses no files of the log.
+
+Invariant: an empty node forms no cluster alone while members dial it under its id (`first_start`).
 """

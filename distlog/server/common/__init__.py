@@ -12,4 +12,8 @@ limits                the limits of the gRPC server, some of which Kafka's port 
 quotas                meters clients, and tells how long each must wait
 topic_configs         the settings of a topic, by Kafka's names
 findings              finds what is wrong with a cluster, for the console and `distlog doctor`
+
+Invariant: every queue has a limit.  Writers and readers of both protocols wait for their memory
+budgets, where other queues refuse.  Kafka's Produce also waits for room among the proposals,
+because its clients would retry a refused batch after later ones.
 """

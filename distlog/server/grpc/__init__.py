@@ -35,4 +35,5 @@ Invariants
 
 Deliberately absent: `grpc.aio`'s server and interceptors (each takes time in every call), relaying
 of calls that do not ask for it, and gRPC retries.
+docs/decisions/speed.md#the-event-loop-drives-grpcios-core says why.
 """

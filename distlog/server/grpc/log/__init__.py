@@ -11,4 +11,7 @@ log_service        lists the handlers
   heartbeats       tells waiting readers that the node is alive
   transact         Transact
   key_calls        ConsumeKey and TransactIf
+
+Only log_service, transact and key_calls use the engines of features.  The others need only
+`CoreLog`.
 """

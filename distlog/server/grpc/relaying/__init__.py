@@ -12,7 +12,10 @@
 Invariants
 - Without the header, nothing is relayed.
 - A call makes one hop, between connected members.  The entry node never dials, retries or parses.
-- The target's ordinary handler does login, permissions, quotas and audit.
+- A relayed call has the permissions of a direct call to its target, whose ordinary handler does
+  login, permissions, quotas and audit.  So a handler may use only the part of gRPC's context that
+  handling/context.py declares
+  (docs/decisions/routing.md#a-header-asks-a-node-to-relay-a-grpc-call).
 - NOT_RELAYED means that no handler has started.  A call that breaks later ends with UNAVAILABLE
   and no reason, like a broken connection, because its outcome is unknown.
 """
