@@ -58,7 +58,7 @@ PROGRAMS := porcupine clients applications stores s3 deploy newest lowest
 # The parts of distlog that run inside users' programs.
 CLIENT_TESTS := tests/unit/client tests/unit/testing
 # These tests use each library that distlog depends on.  Only the pinned grpcio-tools generates the committed code.
-LIBRARY_TESTS := $(addprefix tests/unit/,api base celery cli/records cli/bench client/frames client/transport mirror node/monitoring records schemas security server/http) \
+LIBRARY_TESTS := $(addprefix tests/unit/,api base celery cli/records cli/bench client/frames client/transport mirror node/monitoring records schemas security server/grpc/transport server/http) \
     tests/replication/test_protocols.py tests/system/celery/test_workers.py \
     --deselect tests/unit/api/test_log_proto.py::test_the_generated_code_is_up_to_date
 
