@@ -465,7 +465,7 @@ def _(t: Topic) -> Iterator[Any]:
     for partition, offset in t.offsets():
         found = t.page(f"records?partition={partition}&before={offset}&limit=2")
         yield found, t.keys(partition, 0, offset)[-2:]
-    yield t.page("records?before=end&limit=6"), t.keys(0)[-6:]
+    yield t.page("records?partition=0&before=end&limit=6"), t.keys(0)[-6:]
 
 
 @way("GET search?from_time_ms=")
