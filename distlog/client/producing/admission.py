@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from distlog.client.arguments import Instant, check_type, key_of, record_time, several, whole_number
 from distlog.client.producing.accumulator import Accumulator, EncodedRecord, encode
 from distlog.client.producing.futures import RecordFuture, WaitingFuture
-from distlog.client.producing.intake import BURST_COUNT_MAX, BUSY_COUNT, ITEM_COST, Intake
+from distlog.client.producing.intake import BUSY_COUNT, ITEM_COST, Intake
 from distlog.client.producing.lines import Lines, Ticket
 from distlog.client.producing.pages import NO_FUTURE, Sink
 from distlog.client.producing.pipeline import Pipeline
@@ -44,8 +44,8 @@ class Admission:
         self.accumulator = Accumulator(pipeline)
         self.intake: Intake = Intake(pipeline, self.accumulator, self._lines)
         # A burst is smaller than a block, so the caller still yields after each block.
-        has_small_blocks = pipeline.limits.record_count_max < BURST_COUNT_MAX
-        self._size_max = 0 if has_small_blocks else min(OFFERED_SIZE_MAX, pipeline.limits.size_max)
+        self._size_max = min(OFFERED_SIZE_MAX, pipeline.limits.size_max)
+        self._count_max = pipeline.limits.record_count_max - 1
         # When a call yields to the event loop next.
         self._yield_at = self._loop.time() + YIELD_INTERVAL_S
 
@@ -71,7 +71,9 @@ class Admission:
         """
         pipeline = self._pipeline
         size = self._lines.size + self.intake.size
-        if size >= self._size_max or self._loop.time() >= self._yield_at:
+        if size >= self._size_max or len(self.intake.items) >= self._count_max:
+            return False
+        if self._loop.time() >= self._yield_at:
             return False
         # A block's span takes its parent from the calling task.  `take_rows` takes its own bursts.
         if pipeline.tracer.is_on and sink is not NO_FUTURE:
