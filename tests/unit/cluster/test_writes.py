@@ -58,12 +58,13 @@ async def test_refusal_ends_the_checks(server: Serving, *, append) -> None:
     assert writes.proposals.size == 0
 
 
+@pytest.mark.parametrize("append", [append_alone, append_atomically])
 @run_by(serve)
-async def test_refused_proposal_has_no_follow_up(server: Serving) -> None:
+async def test_refused_proposal_has_no_follow_up(server: Serving, *, append) -> None:
     calls = []
     writes = server.node.log.writes
     writes.rules = AppendRules(checks=(passing("a", calls),))
     writes.proposals.size_max = 1
     with pytest.raises(Overloaded):
-        append_alone(writes)
+        append(writes)
     assert calls == ["check a"]
