@@ -32,6 +32,7 @@ from distlog.records.block import (
     ATTRIBUTE_STRUCTURED,
     KNOWS_GAPS,
     PREFIX_SIZE,
+    RECORD_COUNT_MAX,
     Block,
     split_exactly,
 )
@@ -272,13 +273,15 @@ def runs_of(batches: Sequence[StoredBatch], size_max: int = 0) -> Iterator[Seque
     Args:
         size_max: The client's `run_size_max`.
     """
+    # Gaps count too, and a response counts its offsets in 32 bits.
+    count_max = RECORD_COUNT_MAX if size_max else RUN_COUNT_MAX
     run: list[StoredBatch] = []
     size = 0
     count = 0
     for batch in batches:
         size += len(batch.frames)
         count += batch.record_count
-        is_full = len(run) >= RUN_COUNT_MAX if size_max else count > RUN_COUNT_MAX
+        is_full = len(run) >= RUN_COUNT_MAX or count > count_max
         if run and (is_full or size > (size_max or RUN_SIZE_MAX)):
             yield run
             run = []
