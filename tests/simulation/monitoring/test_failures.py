@@ -432,7 +432,7 @@ def test_table_is_near_its_limit_only_while_in_use(limit, place, fill):
 
 @run_by(watching)
 async def test_groups_with_random_names(watched):
-    lower_limit(watched, "groups", "_limits", "group_count_max")
+    lower_limit(watched, "groups", "limits", "group_count_max")
     await watched.client.create_topic("t")
     for number in range(8):
         await commit(watched, 0, f"g{number}")

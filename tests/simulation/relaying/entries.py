@@ -13,7 +13,7 @@ import grpc.aio
 from distlog.api.route import ROUTE, member_route
 from distlog.api.status import DETAILS_KEY, error_from_status
 from distlog.errors import OutcomeUnknown
-from distlog.server.grpc.handling.context import StreamContext, encoded
+from distlog.server.grpc.handling.context import Origin, StreamContext, encoded
 from distlog.server.grpc.relaying.entry_node import RelayEntry
 from distlog.server.grpc.relaying.rights import RelaySettings
 from distlog.server.grpc.relaying.target import Relaying, RelayTarget
@@ -83,6 +83,7 @@ class _Context(StreamContext):
         self.invocation_metadata = lambda: ((ROUTE, route),)
         self.time_remaining = lambda: timeout_s
         self.add_done_callback = lambda _callback: None
+        self.origin = lambda: Origin(self.time_remaining, self.add_done_callback)
         self.auth_context = dict
         self.peer = lambda: "simulated:client"
 
