@@ -218,12 +218,24 @@ def test_job_that_blocks_the_loop_fails_alone(log, distlog, short_timeouts, hang
     assert log.describe_queue(distlog.topic).waiting_count == 1
 
 
-def test_worker_ends_when_handlers_ignore_their_cancellation(log, distlog, short_timeouts):
+def test_worker_ends_when_handlers_ignore_their_cancellation(
+    log, distlog, short_timeouts, monkeypatch
+):
     async def stubborn(job):
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
+        has_ignored.set()
         await asyncio.Event().wait()
 
+    def watch_later(self):
+        # With such short timeouts, the watchdog's cancellation could come before the time limit's.
+        # The handler would then ignore the wrong one, and the process would exit.
+        has_ignored.wait(TEST_TIMEOUT_S)
+        watch(self)
+
+    has_ignored = threading.Event()
+    watch = slots.HandlerSlots._watch
+    monkeypatch.setattr(slots.HandlerSlots, "_watch", watch_later)
     with pytest.raises(WorkerStuck):
         run_async(distlog, stubborn, **QUICK)
 

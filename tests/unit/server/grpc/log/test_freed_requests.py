@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import logging
+import weakref
 from types import FrameType
 
 import grpc
@@ -86,6 +87,9 @@ async def end_write(server, path, end):
 
 
 def is_large(held):
+    if type(held) in weakref.ProxyTypes:
+        # A proxy holds nothing, and `isinstance` raises if its object is gone.
+        return False
     if isinstance(held, FrameType):
         return "/distlog/" in held.f_code.co_filename and any(map(is_large, held.f_locals.values()))
     if isinstance(held, Message):
