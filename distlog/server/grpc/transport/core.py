@@ -39,7 +39,8 @@ from distlog.server.grpc.handling.context import (
 
 # The calls that the core may hand over before the loop has seen one of them.
 ACCEPT_COUNT = 64
-STEP_TIME_MAX_S = 0.004
+# Long enough for the requests of 64 callers, which then share an entry.
+STEP_TIME_MAX_S = 0.008
 # Watching a call for its cancellation takes an event of its own, and most calls end sooner than
 # this.  So the watch begins after one or two such times, or when the call begins to stream.
 WATCH_DELAY_S = 0.02
