@@ -101,15 +101,25 @@ class KeyIndexes:
             self.is_built = self.is_built or has_caught_up
 
     def _take_due(self) -> Iterator[IndexedPartition]:
-        """Yield the changed partitions that have an index, and forget the indexes of the others."""
+        """Yield the changed partitions whose indexes need work, and forget needless indexes."""
         partitions = self._attachment.state.topic_table.partitions
         while self._changed_ids:
             partition_id = self._changed_ids.pop()
             partition = partitions.get(partition_id)
-            if partition is not None and partition.topic.settings.configs.has_key_index:
-                yield self._of(partition)
-            else:
+            if partition is None or not partition.topic.settings.configs.has_key_index:
                 self._forget(partition_id)
+                continue
+            indexed = self._of(partition)
+            self._trim(indexed)
+            # Conditional writes index their own records.
+            is_whole = indexed.index.end >= partition.log.next_offset
+            if not is_whole or indexed.clean is not partition.clean:
+                yield indexed
+
+    def _trim(self, indexed: IndexedPartition) -> None:
+        self.size -= indexed.index.size
+        indexed.index.trim(indexed.partition.start_offset)
+        self.size += indexed.index.size
 
     async def _run_round(self, due: list[IndexedPartition], has_caught_up: bool) -> None:
         for indexed in due:
@@ -163,12 +173,9 @@ class KeyIndexes:
         This does not yield if only a few recent records are missing.  It returns early if the index
         is no longer current.  Raises KeyIndexFull, and the errors of a read.
         """
-        partition = indexed.partition
-        end = partition.log.next_offset
+        end = indexed.partition.log.next_offset
         while self.is_current(indexed):
-            self.size -= indexed.index.size
-            indexed.index.trim(partition.start_offset)
-            self.size += indexed.index.size
+            self._trim(indexed)
             if indexed.index.end >= end:
                 return
             if self.size >= self._size_max:
