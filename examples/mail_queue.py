@@ -5,7 +5,7 @@ from distlog import Job, SyncClient
 
 def send(job: Job) -> None:
     if b"@" not in job.value:
-        job.reject("no address")  # a dead letter at once
+        job.reject("no address")  # a dead letter, without retries
     elif job.value.startswith(b"busy") and job.attempt == 1:
         raise ConnectionError("try later")  # retried after a second
     else:
@@ -17,7 +17,7 @@ with SyncClient() as log:
     for address in (b"ann@example.org", b"busy@example.org", b"nobody"):
         log.produce("mail", address)
 
-    # Without until_empty, a worker waits for new jobs for ever.
+    # Without until_empty, a worker waits for new jobs forever.
     with log.queue("mail", group="senders", until_empty=True) as jobs:
         jobs.run(send)
 

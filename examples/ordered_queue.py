@@ -10,9 +10,9 @@ versions: dict[bytes | None, int] = {}  # stands for a column in your database
 def update(job: Job) -> None:
     change = json.loads(job.value)
     if change["version"] <= versions.get(job.key, 0):
-        return  # a repetition, or an old job that was sent back
+        return  # a redelivery, or an old job that was redriven
     if change["status"] == "paid" and job.attempt == 1:
-        raise ConnectionError("try later")  # holds up only this order
+        raise ConnectionError("try later")  # blocks only this order
     versions[job.key] = change["version"]
     print(change["order"], change["status"])
 

@@ -7,8 +7,8 @@ NOT_SHOWN = ["back_to_kafka.py"]
 
 
 def test_guides_show_the_present_programs() -> None:
-    pages = {guide.name: guide.read_text("utf-8") for guide in GUIDES}
-    stale = [name for name, page in pages.items() if with_programs(page) != page]
+    pages = {guide: guide.read_text("utf-8") for guide in GUIDES}
+    stale = [guide for guide, page in pages.items() if with_programs(page) != page]
     assert stale == [], "edit the file in examples/, and run `make examples`"
 
 

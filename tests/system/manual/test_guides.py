@@ -33,6 +33,11 @@ def test_guide_shows_real_output(name: str, tmp_path: Path, pytestconfig: pytest
         assert (tmp_path / "sales.png").read_bytes().startswith(b"\x89PNG")
 
 
+def test_queue_commands_show_real_output(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    with node() as log:
+        check("../operate/queues", log, tmp_path, pytestconfig.getoption("rewrite"))
+
+
 def test_transaction_works_when_new_topics_go_to_all_shards(tmp_path: Path) -> None:
     with cluster(1, shards=2, default_shards="all") as log:
         check("transactions", log, tmp_path)
