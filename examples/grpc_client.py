@@ -15,7 +15,7 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 CONFIG = files("distlog.api.log.v1") / "service-config-idempotent.json"
 OPTIONS = [
     ("grpc.service_config", CONFIG.read_text()),
-    # gRPC repeats no request above this size, which is 256 KiB by default.
+    # gRPC retries no request above this size, which is 256 KiB by default.
     ("grpc.per_rpc_retry_buffer_size", 64 << 20),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 3_000),
@@ -45,7 +45,7 @@ def call(method: str, request: object) -> Any:
         channel = grpc.insecure_channel(target, OPTIONS)
 
 
-# With a producer id and a sequence number, the leader recognises a repeated request.
+# With a producer id and a sequence number, the leader deduplicates a retried request.
 producer = call("OpenProducer", log_pb2.OpenProducerRequest())
 for sequence, line in enumerate(sys.stdin.buffer):
     request = log_pb2.ProduceRequest(

@@ -40,7 +40,7 @@ func connect() *grpc.ClientConn {
 	nodes.InitialState(resolver.State{Addresses: addresses})
 	channel, err := grpc.NewClient("nodes:///"+os.Args[1], grpc.WithResolvers(nodes),
 		grpc.WithDefaultServiceConfig(serviceConfig), grpc.WithKeepaliveParams(pings),
-		// gRPC repeats no request above this size, which is 256 KiB by default.
+		// gRPC retries no request above this size, which is 256 KiB by default.
 		grpc.WithDefaultCallOptions(grpc.MaxRetryRPCBufferSize(64<<20)),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -68,7 +68,7 @@ func call[Request, Response any](
 }
 
 func main() {
-	// With a producer id and a sequence number, the leader recognises a repeated request.
+	// With a producer id and a sequence number, the leader deduplicates a retried request.
 	producer := call(pb.LogClient.OpenProducer, &pb.OpenProducerRequest{})
 	request := &pb.ProduceRequest{ProducerId: producer.ProducerId, ProducerEpoch: producer.Epoch}
 	lines := bufio.NewScanner(os.Stdin)

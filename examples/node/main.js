@@ -14,7 +14,7 @@ const { Log } = grpc.loadPackageDefinition(definition).log.v1;
 
 const OPTIONS = {
   "grpc.service_config": readFileSync(`${api}/service-config-idempotent.json`, "utf8"),
-  // gRPC repeats no request above the first size, and none while all requests exceed the second.
+  // gRPC retries no request above the first size, and none while all requests exceed the second.
   "grpc.per_rpc_retry_buffer_size": 64 << 20,
   "grpc.retry_buffer_size": 64 << 20,
   "grpc.keepalive_time_ms": 10_000,
@@ -48,7 +48,7 @@ async function call(method, request) {
   }
 }
 
-// With a producer id and a sequence number, the leader recognises a repeated request.
+// With a producer id and a sequence number, the leader deduplicates a retried request.
 const { producerId, epoch } = await call("OpenProducer", {});
 let sequence = 0;
 for await (const line of createInterface({ input: process.stdin })) {

@@ -23,7 +23,7 @@ needs_nginx = pytest.mark.skipif(NGINX is None, reason="there is no nginx on the
 
 
 def configuration(node: NodeProcess, address: str, pki: Path | None) -> str:
-    manual = (ROOT / "docs/operate/console.md").read_text()
+    manual = (ROOT / "docs/use/console.md").read_text()
     location, tls = re.findall(r"^```nginx\n(.*?)^```", manual, re.M | re.S)
     server = f"listen {address};"
     if pki is not None:

@@ -25,7 +25,7 @@ def build(language: str, directory: Path) -> tuple[list[str], Path]:
     example = f"examples/{language}"
     for source in example, "proto/log":
         shutil.copytree(ROOT / source, directory / source)
-    guide = (ROOT / "docs/use/grpc-languages.md").read_text("utf-8")
+    guide = (ROOT / "docs/use/grpc.md").read_text("utf-8")
     (block,) = re.findall(rf"^```sh\n(cd {example}\n.*?)^```", guide, re.M | re.S)
     *steps, last = block.splitlines()
     subprocess.run(

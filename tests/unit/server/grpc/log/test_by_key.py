@@ -23,7 +23,7 @@ def by_key(**fields: Any) -> log_pb2.ProduceRequest:
 @run_by(serve)
 async def test_keys_go_to_their_published_partitions(server: Serving) -> None:
     await server.node.create("t", 12)
-    vectors = VECTOR.findall((ROOT / "docs/reference/grpc.md").read_text("utf-8"))
+    vectors = VECTOR.findall((ROOT / "docs/use/grpc.md").read_text("utf-8"))
     assert len(vectors) == 7
     stream = server.log.ProduceStream()
     for text, digest, partition in vectors:
