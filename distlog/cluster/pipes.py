@@ -26,7 +26,9 @@ import msgspec
 from distlog.cluster.transport.handshake import MalformedMessage, Unsigned, printable
 from distlog.cluster.transport.limits import KIB, MIB
 
+# With this many unread bytes in a call, its sender waits before the next message.
 CREDIT_SIZE = 64 * KIB
+# A larger message travels in pieces.
 PIECE_SIZE_MAX = 64 * KIB
 SMALL_PIECE_SIZE_MAX = 4 * KIB
 SMALL_WINDOW_SIZE = 256 * KIB

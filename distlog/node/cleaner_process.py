@@ -32,6 +32,7 @@ from distlog.node.child import OnDemandChild, receive, send
 from distlog.records.block import ATTRIBUTE_KAFKA, Block
 
 # A step usually takes milliseconds, but a step with the largest batch takes some seconds.
+# After this time, the leader kills the process, and starts the pass again later.
 STEP_TIMEOUT_S = 120.0
 # The kinds of the child's messages.
 ALIVE, BATCH, END, DAMAGE, FAILURE = range(5)

@@ -22,6 +22,7 @@ from distlog.security.peer_name import ANY, peer_name_problem
 
 logger = logging.getLogger(__name__)
 
+# The node closes a connection whose TLS handshake takes longer.
 HANDSHAKE_TIMEOUT_S = 5.0
 # When this end closes a connection, the other end has this long to confirm it.
 CLOSING_TIMEOUT_S = 1.0

@@ -33,6 +33,7 @@ from distlog.storage.segment import Segment, SegmentCache
 from distlog.storage.segment_files import Extent
 from distlog.storage.stored_batch import StoredBatch
 
+# A pass ends after this many new keys, and a later pass continues there.
 # A dict doubles its table above 1,398,101 keys.  Up to there, the map takes at most 200 MiB.
 KEY_COUNT_MAX = 1_390_000
 # For a longer key, the map holds a digest.

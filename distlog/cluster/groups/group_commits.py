@@ -35,7 +35,8 @@ EXTRA_WAIT_STEP_S = 0.01
 # The batch stops waiting when at most this many members are absent, or at most this part of them.
 ABSENT_COUNT_MAX = 4
 ABSENT_PART_MAX = 1 / 4
-# Limits on the commits that wait for an entry, and on their offsets.
+# Limits on the commits that wait for an entry, and on their offsets.  Further commits fail with
+# Overloaded.
 COMMITS_WAITING_MAX = 10_000
 OFFSETS_WAITING_MAX = 500_000
 # A batch ends after this many offsets, because each offset takes microseconds of the event loop to

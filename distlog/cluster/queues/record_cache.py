@@ -36,6 +36,7 @@ from distlog.state.queues.table import Position
 from distlog.state.topics import Partition
 from distlog.storage.log import StoredBatch
 
+# The limits on all chunks and on all picks.  The leader reads evicted records again.
 CACHE_SIZE_MAX = 16 << 20
 PICKS_SIZE_MAX = 32 << 20
 # One read keeps picks of at least this many bytes, if it finds that many.

@@ -11,6 +11,7 @@ from typing import Any
 
 from distlog.base.runtime import Worker
 
+# Takes wait before they unpack while the unanswered ones hold this many bytes.
 # With one more job of the largest size, takes hold 48 MiB.
 HELD_SIZE_MAX = 16 << 20
 # A usual take has at most this many bytes, and does not count.

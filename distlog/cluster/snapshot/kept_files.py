@@ -14,7 +14,8 @@ from distlog.base.tasks import Tasks
 
 logger = logging.getLogger("distlog.catch_up.source")
 
-# The files are released when their peer has received nothing for this long.
+# The files are released when their peer has received nothing for this long.  The peer then
+# continues with a newer checkpoint.
 IDLE_MAX_S = 600.0
 POLL_INTERVAL_S = 1.0
 

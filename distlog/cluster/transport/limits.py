@@ -28,7 +28,8 @@ class Channel(IntEnum):
 class ChannelLimits:
     """Limits of one channel, in bytes."""
 
-    # The largest payload of a frame, in both directions.
+    # The largest payload of a frame, in both directions.  A larger frame closes the connection
+    # before it is received.
     frame_size_max: int
     # The bytes that may wait for a peer, on all channels together, when a frame of this channel is
     # queued.  So channels with a lower limit give way to channels with a higher limit.  An empty
@@ -41,18 +42,21 @@ class PeerLimits:
     """Limits of a PeerNetwork: sizes in bytes, times in seconds."""
 
     # A Raft message has at least one entry, whatever the entry's size.
-    # The largest entry is the output of a compaction.
+    # The largest entry is the output of a compaction.  Raft resends what a full queue refuses.
     raft: ChannelLimits = ChannelLimits(frame_size_max=49 * MIB, queue_size_max=49 * MIB)
+    # A full queue drops gossip, because later messages carry the same news.
     gossip: ChannelLimits = ChannelLimits(frame_size_max=64 * KIB, queue_size_max=4 * MIB)
+    # A copy waits while the queue is full.
     files: ChannelLimits = ChannelLimits(frame_size_max=4 * MIB, queue_size_max=8 * MIB)
+    # A forwarded call that exceeds either limit fails with Overloaded.
     calls: ChannelLimits = ChannelLimits(frame_size_max=CALL_SIZE_MAX, queue_size_max=CALL_SIZE_MAX)
     # Pipes limit their own bytes under way, and cannot repeat a frame.  So they need room even if
-    # the other channels have filled the queue.
+    # the other channels have filled the queue.  At this limit, the sender closes the connection.
     pipes: ChannelLimits = ChannelLimits(frame_size_max=PIPES_SIZE_MAX, queue_size_max=64 * MIB)
     # The bytes that a connection may receive until both ends have accepted each other; afterwards,
-    # the size of a control frame.
+    # the size of a control frame.  More bytes close the connection.
     handshake_size_max: int = 64 * KIB
-    # The time from the open connection to the last Accepted.
+    # The time from the open connection to the last Accepted, after which the node closes it.
     # If opening the connection takes as long, the next dial begins.
     handshake_deadline_s: float = 2.0
     # The limit on incoming connections that have not been identified.

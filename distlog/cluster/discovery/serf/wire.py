@@ -17,7 +17,7 @@ from typing import Any
 import msgpack
 
 # The limits on the bytes of a response's map, and on the elements of an array or map inside it.
-# A gossip of two thousand members fits.
+# A gossip of two thousand members fits.  After a larger response, the node reconnects.
 RESPONSE_SIZE_MAX = 1 << 20
 ELEMENT_COUNT_MAX = 10_000
 # Size limit of a request in bytes.  The agent itself accepts 512 for tags and for an event.

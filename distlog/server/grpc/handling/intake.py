@@ -20,7 +20,7 @@ from distlog.server.grpc.handling.stream_budget import StreamBudget
 from distlog.server.grpc.handling.untrusted import Lines, Turn, UntrustedContext
 
 # If the node's limit for records is at most this, a Produce call that does not announce its size is
-# read at once.
+# read immediately.  With a higher limit, each such call waits for room for the largest record.
 UNANNOUNCED_SIZE_MAX = 4 * MIB
 # A slow client loses the reservation for its large record after this time.
 READ_TIME_MAX_S = 5.0

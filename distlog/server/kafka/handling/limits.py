@@ -40,7 +40,7 @@ class KafkaLimits:
     # The size of the records in one response to a Fetch.  The first batch may be larger.
     fetch_size_max: int = 8 * MIB
     # The size of the responses that clients have not read, over all connections.
-    # Above this size, responses to Fetch are small.
+    # Above this size, a response to Fetch has only 64 KiB, or one batch.
     unread_size_max: int = 64 * MIB
     # Even a small response has a whole batch.  Above this size, consumers that are behind wait.
     backlog_unread_size_max: int = 192 * MIB

@@ -46,7 +46,8 @@ MEMBER_COUNT_MAX = 100
 # obeys `throttle_time_ms`.
 RENEWAL_PART = 0.9
 RENEWAL_DELAY_MAX_S = 1.0
-# More than the buffers of a TCP connection hold.
+# The bytes of requests that pass a quota before the renewal: more than the buffers of a TCP
+# connection hold.  Further requests wait, and the connection closes if the token expires.
 RENEWAL_CREDIT_SIZE = 16 << 20
 MEMBERSHIP = (Operation.BE_MEMBER, Operation.SUBSCRIBE, Operation.WORK)
 READING = (Operation.READ_RECORDS, Operation.WORK)
