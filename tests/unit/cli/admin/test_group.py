@@ -102,7 +102,7 @@ def test_exit_of_the_command(distlog: Cluster, row: list[str]) -> None:
         finished = asyncio.run(ended())
         left = log.describe_group(group_name)
     assert (finished.code, bool(finished.error)) == (int(code), code == "1")
-    assert bool(finished.output) == (continues == "behind the printed records")
+    assert bool(finished.output) == (continues == "after the printed records")
     assert (left.members, left.partitions[0].offset) == ((), len(finished.output.split()))
 
 
