@@ -1,6 +1,6 @@
-"""The tutorial and the page on the playground work as typed, and print what they show.
+"""The tutorial works as typed, and prints what it shows.
 
-They run in a network namespace, where the ports of the Procfile are free.
+It runs in a network namespace, where the ports of the Procfile are free.
 """
 
 import os
@@ -18,12 +18,14 @@ from tests.support.paths import ROOT
 from tests.support.sessions import INVISIBLE, VARYING, environment, in_terminal, steps_of
 
 PAGE = (ROOT / "docs" / "tutorial.md").read_text("utf-8")
+# The steps up to the failover, after which the nodes still run.
+FIRST_PART = PAGE[: PAGE.index("## Stop and start nodes")]
 # Only a hang reaches this limit.
 TIMEOUT_S = 240
 # Names the test's directory for the process in the namespace.
 DIRECTORY_VARIABLE = "TUTORIAL_TEST_DIRECTORY"
-# Names the page for the same process.
-PAGE_VARIABLE = "TUTORIAL_TEST_PAGE"
+# The file in that directory with the part of the page to follow.
+PART_NAME = "part.md"
 # The test's environment is installed already.
 MAKE = "make --old-file=.venv/installed"
 # These commands run nodes until they are stopped.
@@ -49,7 +51,7 @@ def follow_the_page() -> None:
     variables = environment("")
     # A reader gives no address.
     del variables["DISTLOG_SERVER"]
-    page = Path(os.environ[PAGE_VARIABLE]).read_text("utf-8")
+    page = (directory / PART_NAME).read_text("utf-8")
     with ExitStack() as running:
         for step in steps_in(page):
             command = re.sub("^make", MAKE, step["command"])
@@ -71,7 +73,7 @@ def follow_the_page() -> None:
             assert nodes.stdout is not None
             last = shown.splitlines()[-1]
             assert any(is_shown(last, line, STATES) for line in nodes.stdout), command
-        if page == PAGE:
+        if page == FIRST_PART:
             follow_the_first_screen(directory, variables)
 
 
@@ -89,8 +91,10 @@ def follow(page: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("Makefile", "Procfile"):
         shutil.copy(ROOT / name, directory)
     shutil.copytree(ROOT / "deploy", directory / "deploy")
+    (program,) = re.findall(r"^```python\n(.*?)^```", page, re.M | re.S)
+    (directory / "hello.py").write_text(program, "utf-8")
+    (directory / PART_NAME).write_text(page, "utf-8")
     monkeypatch.setenv(DIRECTORY_VARIABLE, str(directory))
-    monkeypatch.setenv(PAGE_VARIABLE, str(ROOT / "docs" / page))
     # Otherwise a make that runs the tests has this one print its directory.
     monkeypatch.delenv("MAKELEVEL", raising=False)
     monkeypatch.delenv("MAKEFLAGS", raising=False)
@@ -99,15 +103,13 @@ def follow(page: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @needs_own_network
 @pytest.mark.timeout(TIMEOUT_S)
-def test_tutorial_works_as_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (program,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
-    (tmp_path / "hello.py").write_text(program, "utf-8")
-    assert steps_in(PAGE)[-1]["output"] == "equal\n"
-    follow("tutorial.md", tmp_path, monkeypatch)
+def test_first_part_works_as_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert steps_in(FIRST_PART)[-1]["output"] == "equal\n"
+    follow(FIRST_PART, tmp_path, monkeypatch)
 
 
 @pytest.mark.full
 @needs_own_network
 @pytest.mark.timeout(TIMEOUT_S)
-def test_playground_works_as_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    follow("operate/playground.md", tmp_path, monkeypatch)
+def test_whole_page_works_as_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    follow(PAGE, tmp_path, monkeypatch)

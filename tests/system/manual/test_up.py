@@ -268,7 +268,8 @@ def kill_as_the_page_says(up: Up) -> None:
     """Kill n1 of this directory, and no other node on the machine."""
     n1 = up.pid("n1")
     page = (ROOT / "docs" / "tutorial.md").read_text("utf-8")
-    (command,) = re.findall(r'\bp?kill -.+"', page)
+    _, _, section = page.partition("## Kill the leader")
+    command, *_ = re.findall(r'\bp?kill -.+"', section)
     # Anything but the pid file could match another process's id or command line.
     (file,) = re.fullmatch(r'kill -9 "\$\(cat (\S+)\)"', command).groups()
     assert (up.directory / file).read_text("utf-8") == f"{n1}\n"
