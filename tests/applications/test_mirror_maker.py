@@ -2,7 +2,7 @@
 
 `make test-with PROGRAM=applications` runs this.
 
-The settings are those of docs/reference/workarounds.md.
+The settings are those of docs/reference/kafka.md#mirrormaker.
 """
 
 import re
@@ -17,7 +17,7 @@ from tests.applications.topics import TIMEOUT_S, Topics
 from tests.compat.kafka_parity.record import running
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "reference" / "workarounds.md"
+PAGE = ROOT / "docs" / "reference" / "kafka.md"
 TOPICS = {
     "orders": {"retention.ms": "86400000"},
     "users": {"cleanup.policy": "compact"},
