@@ -25,9 +25,9 @@ class Difference(NamedTuple):
 
 INTENDED = (
     Difference(
-        "Some errors have a text that Kafka's lack, or the other way round. Without an error the "
-        "text is null",
-        "clients decide by the code, and have their own text for each",
+        "Some errors have a message where Kafka's have none, or the reverse. Without an error, "
+        "the message is null",
+        "clients decide by the code, and have their own message for each",
         {
             ANY: r"\(error \d+\).error_message: ((None|empty) -> set|set -> None)$"
             r"|[^)].error_message: empty -> None$",
@@ -55,7 +55,7 @@ INTENDED = (
         {ANY: r"\(error 1\).(high_watermark|log_start_offset): -1 -> \d+$"},
     ),
     Difference(
-        "A refused batch gets the start of its partition after other errors than in Kafka",
+        "A refused batch gets its partition's start offset with different errors than in Kafka",
         "producers read it only after `UNKNOWN_PRODUCER_ID` and `OUT_OF_ORDER_SEQUENCE_NUMBER`",
         {
             ANY: r"\(error (32|87)\).log_start_offset: 0 -> -1$"
@@ -68,7 +68,7 @@ INTENDED = (
         {"ApiVersions": r"oldest versions .*: (\d -> 0|2 -> 1)$"},
     ),
     Difference(
-        "ApiVersions lacks features such as `metadata.version`",
+        "ApiVersions omits features such as `metadata.version`",
         "they steer the upgrades of Kafka's brokers; distlog has its own "
         "[levels](formats.md#levels)",
         {"ApiVersions": r"_features\[(?!transaction|share)[a-z.]+\]: present -> absent$"},
@@ -93,7 +93,7 @@ INTENDED = (
         {"Produce": r" v[012] usual .*error_code: 0 -> 43$"},
     ),
     Difference(
-        "An invalid topic name is an error at once, mostly `INVALID_TOPIC_EXCEPTION`",
+        "An invalid topic name is an immediate error, mostly `INVALID_TOPIC_EXCEPTION`",
         "Kafka treats it as a missing topic, but no retry can help",
         {
             "Produce ListOffsets OffsetForLeaderEpoch DeleteRecords "
@@ -139,8 +139,8 @@ INTENDED = (
     ),
     Difference(
         "After DeleteRecords, a Fetch can end before the newest batches",
-        "a trim seals the segment, and a Fetch ends with the sealed ones; clients ask again at "
-        "once",
+        "a trim seals the segment, and a Fetch ends with the sealed ones; clients fetch again "
+        "immediately",
         {"sequences": r"v4 step 37 Fetch .*batches\[4\]: present -> absent$"},
     ),
     Difference(
@@ -159,7 +159,7 @@ INTENDED = (
         {"CreateTopics": r"validate only .*topic_id: set -> zero$"},
     ),
     Difference(
-        "With `CreateTime`, the response to a repeated batch has no append time",
+        "With `CreateTime`, the response to a duplicate batch has no append time",
         "records keep the time of their producer",
         {"Produce": r"idempotent repeated .*log_append_time_ms: 1000 -> -1$"},
     ),
@@ -185,7 +185,7 @@ INTENDED = (
     ),
     Difference(
         "`min.insync.replicas` above the majority gets `INVALID_CONFIG`",
-        "it promises what distlog does not do",
+        "distlog acknowledges at a majority, so it could not keep that promise",
         {"config_values": r"min.insync.replicas=2 .*: 0 -> 40$"},
     ),
     Difference(
@@ -199,7 +199,7 @@ INTENDED = (
     ),
     Difference(
         "ConsumerGroupHeartbeat to a group that is gone gets `UNKNOWN_MEMBER_ID`",
-        "the member joins again. After Kafka's `GROUP_ID_NOT_FOUND` it would stop",
+        "the member rejoins. After Kafka's `GROUP_ID_NOT_FOUND` it would stop",
         {"ConsumerGroupHeartbeat": r"unknown group .*: 69 -> 25$"},
     ),
     Difference(
@@ -210,7 +210,7 @@ INTENDED = (
     ),
     Difference(
         "Members of streams groups get `UNSUPPORTED_VERSION`",
-        "distlog [lacks these groups](../reference/kafka-compatibility.md#what-does-not-work)",
+        "distlog [does not have them](../reference/kafka-compatibility.md#what-does-not-work)",
         {
             "StreamsGroupHeartbeat": r"error_code: 69 -> 35$",
             "ApiVersions": r"\.StreamsGroupHeartbeat: 1 -> 0$",
@@ -229,7 +229,7 @@ INTENDED = (
     Difference(
         "ShareGroupHeartbeat assigns all partitions to every member, and sets an interval of 1 s "
         "while a topic is missing. A group that is gone gets `UNKNOWN_MEMBER_ID`",
-        "one node leads all partitions; members get new topics soon, and join again",
+        "one node leads all partitions; members get new topics soon, and rejoin",
         {
             "ShareGroupHeartbeat": (
                 r"second joins .*assignment: |missing topic .*5000 -> 1000$"
@@ -246,7 +246,7 @@ INTENDED = (
     Difference(
         "Every acknowledgement without a lock gets `INVALID_RECORD_STATE`, also that of a "
         "finished record",
-        "the record may have ended otherwise than the member says",
+        "the record may have had another outcome than the member reports",
         {
             "ShareFetch ShareAcknowledge": (
                 r"(accept again|never delivered) .*(-> 121|message: None -> .*)$"
@@ -281,7 +281,7 @@ INTENDED = (
     ),
     Difference(
         "An ACL that names a host gets `INVALID_REQUEST`, as do all others in its request",
-        "[rules](../operate/security-reference.md#kafkas-acls) hold for all hosts",
+        "[ACL rules](../operate/security-reference.md#kafkas-acls) apply to all hosts",
         {"CreateAcls": r"one host .*: 0 -> 42$"},
     ),
     Difference(
@@ -297,7 +297,7 @@ INTENDED = (
     Difference(
         "With `transaction.version=2`, the commit of a transaction that has timed out gets "
         "`TRANSACTION_ABORTABLE`",
-        "the producer can abort and go on; Kafka's `INVALID_TXN_STATE` stops Java's for good",
+        "the producer can abort and continue; Kafka's `INVALID_TXN_STATE` is fatal to Java's",
         {"EndTxn transaction_timeout": r"(v5 opposite of False|late commit) .*: 48 -> 120$"},
     ),
     Difference(
