@@ -57,7 +57,7 @@ def test_acknowledged_record_is_on_a_majority(distlog_cluster: Cluster) -> None:
 
 
 def test_uncommitted_entry_is_replaced() -> None:
-    # An isolated leader takes writes only until its election timeout.
+    # An isolated leader accepts writes only until its election timeout.
     with (
         cluster(election_timeout_min_s=4, election_timeout_max_s=5) as nodes,
         SyncClient(nodes.address) as log,
@@ -74,7 +74,7 @@ def test_uncommitted_entry_is_replaced() -> None:
         assert on_disk(nodes, old_leader) == [b"before", b"after"]
 
 
-def test_only_the_majority_goes_on() -> None:
+def test_only_the_majority_continues() -> None:
     with cluster(5) as nodes, SyncClient(nodes.address) as log:
         log.produce(nodes.topic, b"before")
         leader = nodes.leader

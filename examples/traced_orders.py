@@ -18,16 +18,16 @@ def process(name: str, record: Record | Job) -> None:
 
 
 with SyncClient() as log:
-    log.create_topic("orders", exist_ok=True)
+    log.create_topic("checkouts", exist_ok=True)
     with tracer.start_as_current_span("checkout") as checkout:
         carrier: dict[str, str] = {}
         propagate.inject(carrier)
         headers = {key: value.encode() for key, value in carrier.items()}
-        log.produce("orders", b"tea", headers=headers)
+        log.produce("checkouts", b"tea", headers=headers)
 
-    with log.consume("orders", group="billing", end="latest") as records:
+    with log.consume("checkouts", group="billing", end="latest") as records:
         for record in records:
             process("bill", record)
 
-    with log.queue("orders", group="shipping", until_empty=True) as jobs:
+    with log.queue("checkouts", group="shipping", until_empty=True) as jobs:
         jobs.run(lambda job: process("ship", job))

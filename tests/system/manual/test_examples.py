@@ -78,7 +78,7 @@ def test_notebook_cell_works_in_running_loop(log: Cluster) -> None:
     *lines, last = (EXAMPLES / "notebook_cell.py").read_text().strip().split("\n")
     body = "\n".join(f"    {line}" for line in (*lines, f"print({last})"))
     program = f"import asyncio\n\nasync def cell():\n{body}\n\nasyncio.run(cell())\n"
-    assert f"```text\n{output_of(log, '-c', program)}```" in (GUIDES / "jupyter.md").read_text()
+    assert f"```text\n{output_of(log, '-c', program)}```" in (GUIDES / "client.md").read_text()
 
 
 def test_stopped_member_repeats_no_record(log: Cluster) -> None:
@@ -109,7 +109,7 @@ def test_stopped_worker_finishes_its_jobs_and_begins_no_others(log: Cluster) -> 
             left = []
             jobs.run(lambda job: left.append((job.value, job.attempt)))
     assert left == [(b"march", 1)]
-    assert f"```text\n{output}```" in (GUIDES / "graceful-shutdown.md").read_text()
+    assert f"```text\n{output}```" in (GUIDES / "client.md").read_text()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A web application that closes its client as docs/reference/client.md advises for uvicorn."""
+"""A web application that closes its client as docs/use/django.md advises for uvicorn."""
 
 import asyncio
 
