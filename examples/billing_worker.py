@@ -1,4 +1,4 @@
-"""Write exactly one bill for each record of the topic `purchases`, also after a crash."""
+"""Write exactly one bill for each record of the topic `purchases`, even after a crash."""
 
 from contextlib import suppress
 

@@ -12,7 +12,7 @@ with SyncClient() as log:
         config.put(b"regions", b"eu")
         print(next(changes))
 
-        # Write only if nobody else has changed the key.  Otherwise read it again.
+        # Write only if no other writer has changed the key.  Otherwise read it again.
         while (record := config.latest(b"regions")) is not None:
             with suppress(KeyChanged):
                 config.put(b"regions", record.value + b",us", if_offset=record.offset)

@@ -31,7 +31,7 @@ def withdraw(log: SyncClient, account: str, amount: int) -> bool:
             log.produce("accounts", b"%d" % -amount, key=account.encode(), if_offset=last)
             return True
         except KeyChanged:
-            continue  # somebody else has changed this account: decide again
+            continue  # another writer has changed this account: decide again
 
 
 def transfer(log: SyncClient, payer: str, payee: str, amount: int) -> bool:
