@@ -150,7 +150,7 @@ class Partition:
         return int(origin)
 
     def first_missing(self) -> int:
-        """Return the first offset in distlog that Kafka lacks.  Exit if the two have diverged."""
+        """Return the first offset in distlog that is not in Kafka.  Exit if they have diverged."""
         last = self.kafka.last_record(*self.place)
         origin = self.origin(last) if last else self.kafka_end - 1
         if origin >= self.distlog_offsets.stop:
@@ -203,7 +203,7 @@ class Partition:
             sys.exit(f"{self.name}: Kafka has refused records: {error.str()}")
 
     def translate(self, committed: TopicPartition) -> TopicPartition:
-        """Return the place in Kafka of the first record that a group has not read."""
+        """Return the offset in Kafka of the first record that a group has not read."""
 
         def is_unread(offset: int) -> bool:
             record = next(self.kafka.records(*self.place, offset), None)

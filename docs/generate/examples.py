@@ -8,7 +8,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDES = [*sorted((ROOT / "docs" / "use").glob("*.md")), ROOT / "docs" / "operate" / "queues.md"]
+GUIDES = sorted(ROOT.glob("docs/*/*.md"))
 SHOWN = re.compile(
     r"^(?P<head>\[(?P<path>examples/\S+)\]\(\.\./\.\./(?P=path)\):\n\n```\w+\n).*?^```",
     re.M | re.S,

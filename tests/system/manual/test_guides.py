@@ -43,6 +43,11 @@ def test_transaction_works_when_new_topics_go_to_all_shards(tmp_path: Path) -> N
         check("transactions", log, tmp_path)
 
 
+def test_page_on_files_shows_real_output(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    with node() as log:
+        check("../reference/files", log, tmp_path, pytestconfig.getoption("rewrite"))
+
+
 def test_other_output_is_noticed() -> None:
     assert is_shown("...\nat 1760000000000\n", "one\ntwo\nat 1790000000123\n")
     assert not is_shown("offset 0\n", "offset 1\n")
