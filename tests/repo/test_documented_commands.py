@@ -1,6 +1,6 @@
 """The commands and flags in the docs exist in the program.
 
-`test_runbooks.py` checks three pages more strictly.
+`test_runbooks.py` checks two pages more strictly.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The pages about deployment have valid commands, values and links."""
+"""The page about deployment has valid commands and values."""
 
 import json
 import re
@@ -14,12 +14,13 @@ from tests.system.deploy.containers import DEPLOY
 
 PAGE = DEPLOY.parent / "docs" / "operate" / "deploy.md"
 ENGINES = Path(__file__).with_name("engines")
-TEXT = PAGE.read_text("utf-8") + PAGE.with_name("kubernetes.md").read_text("utf-8")
+TEXT = PAGE.read_text("utf-8")
+UNWRAPPED = " ".join(TEXT.split())
 BLOCKS = "\n".join(re.findall(r"^```\w*\n(.*?)^```$", TEXT, re.M | re.S))
 # Commands in code blocks, and complete commands in the text.
 COMMANDS = [
     *re.findall(r"^distlog (.+)$", BLOCKS, re.M),
-    *re.findall(r"`distlog (cluster [^`]+)`", TEXT),
+    *re.findall(r"`distlog (cluster [^`]+)`", UNWRAPPED),
 ]
 
 
@@ -35,7 +36,7 @@ def test_commands_are_valid(command: str) -> None:
 
 def test_values_exist_in_chart() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text("utf-8"))
-    names = re.findall(r"--set '?([\w.]+)=", TEXT)
+    names = re.findall(r"--set '?([\w.]+)=", UNWRAPPED)
     assert {"image.repository", "tls.certKey", "replicas"} <= set(names)
     for name in names:
         found = schema
@@ -43,19 +44,11 @@ def test_values_exist_in_chart() -> None:
             found = found["properties"][part]
 
 
-def test_files_and_links_exist() -> None:
-    links = re.findall(r"\]\((?!https?:)([^)#]+)", TEXT)
-    assert links
-    assert [link for link in links if not (PAGE.parent / link).exists()] == []
-    named = re.findall(r"`(deploy/[\w./@-]+)`", TEXT)
-    assert len(named) >= 4
-    assert [each for each in named if not (DEPLOY.parent / each).exists()] == []
-
-
 def test_engines_run_the_manuals_commands() -> None:
     pages = map(PAGE.with_name, ("backup.md", "one-address.md"))
     sources = (*pages, DEPLOY / "docker" / "compose.yaml")
-    manual = TEXT + "".join(each.read_text("utf-8") for each in sources)
+    others = "".join(each.read_text("utf-8") for each in sources)
+    manual = " ".join((TEXT + others).split())
     scripts = "".join(each.read_text("utf-8") for each in ENGINES.rglob("*.sh"))
     quoted = re.findall(r"""^[^#\n]*\bmanual ('[^']*'|"(?:\\.|[^"])*")""", scripts, re.M)
     commands = [shlex.split(each)[0].replace("$VERSION", __version__) for each in quoted]

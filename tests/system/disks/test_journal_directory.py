@@ -15,19 +15,19 @@ from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystems
 
-PAGES = "".join(
-    (ROOT / "docs/operate" / name).read_text("utf-8")
-    for name in ("journal-disk.md", "cluster-reference.md")
-)
+PAGE = (ROOT / "docs/operate/deploy.md").read_text("utf-8")
+# The commands after a prompt, and those in the text, which may span lines.
+COMMANDS = {
+    *re.findall(r"^\$ distlog (.+)", PAGE, re.M),
+    *re.findall(r"`distlog ([^`]+)`", " ".join(PAGE.split())),
+}
 # A journal so short that an absent node needs a snapshot.
 SETTINGS = ("--journal-size-max", "1MiB", "--checkpoint-journal-size", "256KiB")
 
 
 async def as_written(ending: str, node: NodeProcess, journal: Path) -> None:
     """Run the manual's command that has this text, on the node's paths."""
-    (line,) = {
-        each for each in re.findall(r"(?:^\$ |`)distlog ([^`\n]+)", PAGES, re.M) if ending in each
-    }
+    (line,) = {command for command in COMMANDS if ending in command}
     paths = {
         "/var/lib/distlog/n1": node.data_dir,
         "DIR": node.data_dir,

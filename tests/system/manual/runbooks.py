@@ -21,7 +21,7 @@ from tests.system.conftest import MakeCluster
 from tests.system.member_changes import all_vote, come_by
 
 OPERATE = ROOT / "docs" / "operate"
-PAGES = (OPERATE / "clusters.md", OPERATE / "nodes.md", OPERATE / "runbooks.md")
+PAGES = (OPERATE / "clusters.md", OPERATE / "runbooks.md")
 HEADING = re.compile(r"^#+ (.*)$", re.M)
 # Matches a placeholder that was not filled in.
 PLACEHOLDER = re.compile(r"[A-Z_]{3,}|\.\.\.|\[,")

@@ -13,7 +13,8 @@ from tests.system.member_changes import all_vote
 from tests.system.short_journals import JOURNAL, check_equal, copies, flip, load
 
 ALONE = "Most voters are lost"
-# Sections that need a failing disk, a Kafka client or shards, and the tests that cover them.
+# Sections that need a failing disk, a Kafka client, shards or a discovery service, and the tests
+# that cover them.
 ELSEWHERE = {
     "The disk is full": "disks/test_full_disks.py",
     "A transaction stays open": "transactions/test_transaction_tools.py",
@@ -22,6 +23,9 @@ ELSEWHERE = {
     "Shard 0 is lost": "shards/drills.py",
     "History is lost": "topics/test_tiered.py",
     "An fsync failed": "disks/test_failing_disks.py",
+    "Discovery by DNS or Serf": "membership/test_serf.py",
+    "Serf": "membership/test_serf.py",
+    "DNS": "deploy/test_chart.py",
 }
 RECORD_COUNT = 50
 
@@ -101,7 +105,7 @@ async def test_spare_replaces_dead_node(steps: Steps) -> None:
     await have(cluster, records, *left)
 
 
-@follows("Serve more readers")
+@follows("Read replicas and rack awareness")
 async def test_node_for_readers_stays_a_learner(steps: Steps) -> None:
     cluster = await steps.grown(spares=("n4",))
     records = await write(cluster)

@@ -79,7 +79,8 @@ def configuration(program, nodes, address, has_tls):
         without_listen = re.sub(r".*listen .*\n", "", text)
         text = re.sub(r"location / \{.*?\}", recipe("listen 0"), without_listen, flags=re.S)
     if has_tls and program == "haproxy":
-        (options,) = re.findall(r"add `(check-ssl.*?)`", GUIDE.read_text("utf-8"))
+        unwrapped = " ".join(GUIDE.read_text("utf-8").split())
+        (options,) = re.findall(r"add `(check-ssl.*?)`", unwrapped)
         text = text.replace("default-server", f"default-server {options}")
     for name in nodes.shards[0]:
         text = text.replace(f"{name}.example:8400", nodes.address_of(name))
