@@ -1,4 +1,4 @@
-"""Runs all code blocks of the security pages in order, and checks each section's promises."""
+"""Runs the code blocks of the security pages in order, and checks each section's promises."""
 
 import ast
 import asyncio
@@ -23,8 +23,10 @@ from tests.system.kafka_tools import needs_java, tool
 
 PAGES = [
     ROOT / "docs" / "operate" / f"{name}.md"
-    for name in ("security", "certificates", "passwords", "permissions", "security-reference")
+    for name in ("security", "certificates", "tokens", "permissions")
 ]
+# From this heading on, a page needs a token issuer.  test_tokens.py covers that.
+TOKENS = "\n## Tokens ("
 BLOCK_OR_HEADING = re.compile(r"^```(\w*)\n(.*?)^```$|^#+ ([^\n]*)$", re.M | re.S)
 RESCUE = "If you have locked yourself out"
 # These sections run after all others: the first needs the password of the administrator, and the
@@ -38,7 +40,8 @@ def sections() -> Iterator[tuple[str, list[tuple[str, str]]]]:
     """Yield the heading of each section that has code, and its blocks with their languages."""
     heading = ""
     blocks = []
-    text = "".join(without_output(page.read_text("utf-8")) for page in PAGES)
+    pages = (page.read_text("utf-8").partition(TOKENS)[0] for page in PAGES)
+    text = "".join(map(without_output, pages))
     for language, code, next_heading in BLOCK_OR_HEADING.findall(text + "\n# End"):
         if not next_heading:
             blocks += [(language, code)] if language not in ("json", "text") else []
@@ -153,7 +156,7 @@ def test_page_runs_from_top_to_bottom(
 ) -> None:
     reader = Reader(make_cluster(["n1"])["n1"])
     checks = {
-        "Log in with passwords": reader.check_passwords,
+        "Passwords (SASL, SCRAM)": reader.check_passwords,
         "A policy file": reader.check_policy_file,
     }
     monkeypatch.chdir(tmp_path)
