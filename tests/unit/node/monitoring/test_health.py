@@ -18,7 +18,7 @@ from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
-PAGE = ROOT / "docs" / "operate" / "monitoring-reference.md"
+PAGE = ROOT / "docs" / "operate" / "monitoring.md"
 ALIVE = (200, "alive")
 MIB = 1 << 20
 
