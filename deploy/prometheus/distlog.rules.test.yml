@@ -33,7 +33,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: distlog, member: n5}
             exp_annotations:
-              summary: "no node has a connection to n5, and it is no target of Prometheus"
+              summary: "no node has a connection to n5, and Prometheus has no target for it"
               runbook: docs/operate/alerts.md#distlogmembergone
   - name: NodeRestarts
     interval: 1m
@@ -95,7 +95,7 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "writes stop if one more node fails"
+              summary: "the quorum is lost if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
   - name: MajorityAtRisk, because a ready node refuses writes
     interval: 1m
@@ -119,7 +119,7 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "writes stop if one more node fails"
+              summary: "the quorum is lost if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
   - name: MajorityAtRisk, because a ready spare has no vote
     interval: 1m
@@ -139,7 +139,7 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "writes stop if one more node fails"
+              summary: "the quorum is lost if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
   - name: LinkDown
     interval: 1m
@@ -153,7 +153,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: distlog, instance: n1, member: n2}
             exp_annotations:
-              summary: "n1 has no lasting connection to n2, so a failover may fail"
+              summary: "n1 has no stable connection to n2, so a failover may fail"
               runbook: docs/operate/alerts.md#distloglinkdown
   - name: TwoVoters
     interval: 1m
@@ -214,7 +214,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the journal's disk of n1 is nearly full"
+              summary: "the journal disk of n1 is nearly full"
               runbook: docs/operate/alerts.md#distlogjournaldiskfillsup
   - name: FollowerLags
     interval: 1m
@@ -303,7 +303,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "n1 has 2 damaged segments"
+              summary: "n1 has 2 corrupt segments"
               runbook: docs/operate/alerts.md#distlogcorruption
   - name: CompactionLags
     interval: 1m
@@ -337,7 +337,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "segments have not moved to the object store for ten minutes on n1"
+              summary: "no segment has been uploaded to the object store for ten minutes on n1"
               runbook: docs/operate/alerts.md#distlogarchivestalled
   - name: ArchiveUnreadable
     interval: 1m
@@ -468,7 +468,7 @@ tests:
               instance: n1
               disk: journal
             exp_annotations:
-              summary: "a sync of the journal of n1 waits for more than 5 s"
+              summary: "a sync of the journal of n1 has waited for more than 5 s"
               runbook: docs/operate/alerts.md#distlogsynchangs
   - name: SlowSync
     interval: 1m
@@ -535,7 +535,7 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "a transaction has held readers back for 11m 0s"
+              summary: "an open transaction has blocked consumers for 11m 0s"
               runbook: docs/operate/alerts.md#distlogtransactionold
   - name: NewDeadLetters
     interval: 1m
@@ -551,7 +551,7 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "jobs have failed for good, and are now dead letters"
+              summary: "jobs were rejected or have exhausted their retries, and are now dead letters"
               runbook: docs/operate/alerts.md#distlognewdeadletters
   - name: DeadLetterFails
     interval: 1m
@@ -720,7 +720,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the certificate of n1, or of an authority that it trusts, expires soon"
+              summary: "the certificate of n1, or of a CA that it trusts, expires soon"
               runbook: docs/operate/alerts.md#distlogcertificateexpires
   - name: CertificateExpired
     interval: 1m
@@ -778,7 +778,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "two nodes have the same name"
+              summary: "two nodes have the same node id"
               runbook: docs/operate/alerts.md#distlognamesinconflict
   - name: TwoClusters
     interval: 1m
@@ -981,7 +981,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "shard 1 does not call shard 0"
+              summary: "shard 1 has not contacted the controller (shard 0)"
               runbook: docs/operate/alerts.md#distlogshardsilent
   - name: ShardRightsBehind
     interval: 1m
@@ -996,7 +996,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "a change of users or rules has not reached shard 1"
+              summary: "a change of users or ACLs has not reached shard 1"
               runbook: docs/operate/alerts.md#distlogshardrightsbehind
   - name: ShardNotObeying
     interval: 1m
@@ -1011,7 +1011,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "shard 1 applies no metadata of shard 0"
+              summary: "shard 1 does not apply the controller's metadata"
               runbook: docs/operate/alerts.md#distlogshardnotobeying
   - name: ShardNotAccepted
     interval: 1m
@@ -1026,7 +1026,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "shard 1 is not accepted as a part of the cluster"
+              summary: "shard 1 is not registered as a part of the cluster"
               runbook: docs/operate/alerts.md#distlogshardnotaccepted
   - name: ShardListFull
     interval: 1m
@@ -1055,7 +1055,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: distlog}
             exp_annotations:
-              summary: "a move of partitions does not advance"
+              summary: "a partition move is stuck"
               runbook: docs/operate/alerts.md#distlogmovestuck
   - name: shard 0 was recovered
     interval: 1m
@@ -1068,7 +1068,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: distlog}
             exp_annotations:
-              summary: "shard 0 is not accepted as a part of the cluster"
+              summary: "shard 0 is not registered as a part of the cluster"
               runbook: docs/operate/alerts.md#distlogshardnotaccepted
   - name: the leader of shard 0 does not stand in for that of shard 1
     interval: 1m
@@ -1122,7 +1122,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "writes stop if one more node of shard 1 fails"
+              summary: "the quorum is lost if one more node of shard 1 fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
   - name: each shard has its own cluster id
     interval: 1m
@@ -1182,5 +1182,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "a transaction has held readers back for 11m 0s"
+              summary: "an open transaction has blocked consumers for 11m 0s"
               runbook: docs/operate/alerts.md#distlogtransactionold

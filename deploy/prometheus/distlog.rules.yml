@@ -15,14 +15,14 @@ groups:
           summary: "{{ $labels.instance }} does not respond"
           runbook: docs/operate/alerts.md#distlognodedown
       - alert: DistlogMemberGone
-        # For a member that is no target any more, such as a pod that stays Pending.  `up` names no member, so any target that is down explains the loss.
+        # For a member that is no longer a target, such as a pod that stays Pending.  `up` has no label for the member, so any target that is down explains the loss.
         expr: >-
           max by (job, namespace, release, shard, member) (distlog_member_connected) == 0 unless on (job, namespace, release, shard, member) label_replace(distlog_node_info, "member", "$1", "node_id", "(.*)") unless on (job, namespace, release) up{job="distlog"} == 0
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "no node has a connection to {{ $labels.member }}, and it is no target of Prometheus"
+          summary: "no node has a connection to {{ $labels.member }}, and Prometheus has no target for it"
           runbook: docs/operate/alerts.md#distlogmembergone
       - alert: DistlogNodeRestarts
         expr: >-
@@ -58,7 +58,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "writes stop if one more node{{ with $labels.shard }} of shard {{ . }}{{ end }} fails"
+          summary: "the quorum is lost if one more node{{ with $labels.shard }} of shard {{ . }}{{ end }} fails"
           runbook: docs/operate/alerts.md#distlogmajorityatrisk
       - alert: DistlogLinkDown
         # Only members that answer Prometheus count: DistlogNodeDown reports the others.
@@ -68,7 +68,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has no lasting connection to {{ $labels.member }}, so a failover may fail"
+          summary: "{{ $labels.instance }} has no stable connection to {{ $labels.member }}, so a failover may fail"
           runbook: docs/operate/alerts.md#distloglinkdown
       - alert: DistlogTwoVoters
         expr: >-
@@ -106,7 +106,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the journal's disk of {{ $labels.instance }} is nearly full"
+          summary: "the journal disk of {{ $labels.instance }} is nearly full"
           runbook: docs/operate/alerts.md#distlogjournaldiskfillsup
       - alert: DistlogFollowerLags
         expr: >-
@@ -163,7 +163,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} damaged segments"
+          summary: "{{ $labels.instance }} has {{ $value }} corrupt segments"
           runbook: docs/operate/alerts.md#distlogcorruption
       - alert: DistlogCompactionLags
         expr: >-
@@ -181,7 +181,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "segments have not moved to the object store for ten minutes on {{ $labels.instance }}"
+          summary: "no segment has been uploaded to the object store for ten minutes on {{ $labels.instance }}"
           runbook: docs/operate/alerts.md#distlogarchivestalled
       - alert: DistlogArchiveUnreadable
         expr: >-
@@ -247,7 +247,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "a sync of the {{ $labels.disk }} of {{ $labels.instance }} waits for more than 5 s"
+          summary: "a sync of the {{ $labels.disk }} of {{ $labels.instance }} has waited for more than 5 s"
           runbook: docs/operate/alerts.md#distlogsynchangs
       - alert: DistlogSlowSync
         expr: >-
@@ -283,7 +283,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a transaction has held readers back for {{ $value | humanizeDuration }}"
+          summary: "an open transaction has blocked consumers for {{ $value | humanizeDuration }}"
           runbook: docs/operate/alerts.md#distlogtransactionold
       - alert: DistlogNewDeadLetters
         expr: >-
@@ -292,7 +292,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "jobs have failed for good, and are now dead letters"
+          summary: "jobs were rejected or have exhausted their retries, and are now dead letters"
           runbook: docs/operate/alerts.md#distlognewdeadletters
       - alert: DistlogDeadLetterFails
         expr: >-
@@ -374,7 +374,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the certificate of {{ $labels.instance }}, or of an authority that it trusts, expires soon"
+          summary: "the certificate of {{ $labels.instance }}, or of a CA that it trusts, expires soon"
           runbook: docs/operate/alerts.md#distlogcertificateexpires
       - alert: DistlogCertificateExpired
         # Prometheus cannot scrape a node with an expired certificate, so this looks back.
@@ -387,7 +387,7 @@ groups:
           summary: "the certificate of {{ $labels.instance }} has expired, so new connections fail"
           runbook: docs/operate/alerts.md#distlogcertificateexpired
       - alert: DistlogNamesWithheld
-        # A new node withholds the names until it knows the rules.
+        # A new node withholds the names until it knows the ACLs.
         expr: >-
           distlog_names_withheld == 1 and distlog_ready == 1
         for: 5m
@@ -412,7 +412,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "two nodes have the same name"
+          summary: "two nodes have the same node id"
           runbook: docs/operate/alerts.md#distlognamesinconflict
       - alert: DistlogTwoClusters
         expr: >-
@@ -430,7 +430,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "shard {{ $labels.shard }} does not call shard 0"
+          summary: "shard {{ $labels.shard }} has not contacted the controller (shard 0)"
           runbook: docs/operate/alerts.md#distlogshardsilent
       - alert: DistlogShardRightsBehind
         expr: >-
@@ -439,7 +439,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "a change of users or rules has not reached shard {{ $labels.shard }}"
+          summary: "a change of users or ACLs has not reached shard {{ $labels.shard }}"
           runbook: docs/operate/alerts.md#distlogshardrightsbehind
       - alert: DistlogShardNotObeying
         expr: >-
@@ -448,7 +448,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "shard {{ $labels.shard }} applies no metadata of shard 0"
+          summary: "shard {{ $labels.shard }} does not apply the controller's metadata"
           runbook: docs/operate/alerts.md#distlogshardnotobeying
       - alert: DistlogShardNotAccepted
         expr: >-
@@ -457,7 +457,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "shard {{ or $labels.shard 0 }} is not accepted as a part of the cluster"
+          summary: "shard {{ or $labels.shard 0 }} is not registered as a part of the cluster"
           runbook: docs/operate/alerts.md#distlogshardnotaccepted
       - alert: DistlogShardListFull
         expr: >-
@@ -475,5 +475,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a move of partitions does not advance"
+          summary: "a partition move is stuck"
           runbook: docs/operate/alerts.md#distlogmovestuck

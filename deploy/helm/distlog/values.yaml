@@ -16,7 +16,7 @@ replicas: 3
 expect: 3
 # The number of shards (docs/operate/shards.md).  Each has `replicas` nodes.  Raising it restarts no pod.
 shards: 1
-# To lower `shards`, run `distlog shard drain` and `distlog shard remove` for the last shards, and repeat the new number here.  0: refuse to stop a shard.
+# To lower `shards`, run `distlog shard drain` and `distlog shard remove` for the last shards, and give the new number here too.  0: refuse to remove a shard.
 lowerShardsTo: 0
 # The pause between two pods of a rolling update.  A new pod has a new address, so this must exceed the time for which DNS answers are
 # cached: 30 s with CoreDNS's usual settings.
@@ -30,10 +30,10 @@ tls:
   certKey: tls.crt
   keyKey: tls.key
   caKey: ca.crt
-# No encryption and no access control: every pod that reaches the ports may do everything.
+# No encryption, authentication or ACLs: every pod that reaches the ports may do everything.
 insecure: false
 
-# For Kafka clients outside Kubernetes: the HOST:PORT that they are told, with $(NODE_ID) for the name of the pod, for example
+# For Kafka clients outside Kubernetes: the advertised HOST:PORT, with $(NODE_ID) for the name of the pod, for example
 # $(NODE_ID).kafka.example.com:9094.  Route each of these addresses to port 9094 of its pod.  Empty: no such listener.
 kafkaExternalAddress: ""
 
@@ -54,12 +54,12 @@ storage:
   # Empty: the cluster's default class.
   className: ""
 
-# A second volume for each node's journal (docs/operate/journal-disk.md).
+# A second volume for each node's journal (docs/operate/deploy.md#a-disk-for-the-journal).
 journal:
-  # Empty: the journal is on the data's volume.  1Gi holds it, but a cloud may give larger volumes a higher rate.
+  # Empty: the journal is on the data volume.  1Gi holds it, but a cloud may give larger volumes more throughput.
   size: ""
   className: ""
-  # For existing nodes: "out" moves the journal to this volume before the node starts, and "back" moves it to the data's.
+  # For existing nodes: "out" moves the journal to this volume before the node starts, and "back" moves it to the data volume.
   move: ""
 
 # The object store for tiered topics (docs/operate/object-store.md).
@@ -74,7 +74,7 @@ objectStore:
   claimName: ""
 # The nodes' service account, for a store with ?credentials=machine.
 serviceAccountName: ""
-# Give the nodes the token of that account, for Kubernetes as the issuer (docs/operate/issuers.md).
+# Give the nodes the token of that account, for Kubernetes as the OIDC issuer (docs/operate/tokens.md#kubernetes).
 automountServiceAccountToken: false
 
 # A CronJob that takes a backup, and then prunes the old ones (docs/operate/backup.md).
@@ -92,7 +92,7 @@ backup:
   serviceAccountName: ""
   # Labels for the job's pods.  Azure's workload identity needs azure.workload.identity/use: "true".
   podLabels: {}
-  # With TLS: a secret with the job's client certificate.  Its subject needs `administer` on cluster:* and `consume` on topic:*.
+  # With TLS: a secret with the job's client certificate.  Its principal needs `administer` on cluster:* and `consume` on topic:*.
   tls:
     secretName: ""
     certKey: tls.crt
@@ -113,7 +113,7 @@ resources:
     # This includes the page cache, which the kernel can reclaim.  A node itself needs about 150 MiB, and up to 512 MiB under load.
     memory: 2Gi
 
-# The number of nodes of each shard that may be evicted at once.  Keep it below half of the voters.
+# The number of nodes of each shard that may be evicted at once.  Keep it below half of the voters, so that a quorum remains.
 disruptionBudget:
   maxUnavailable: 1
 
@@ -125,7 +125,7 @@ serviceMonitor:
   labels: {}
   # With TLS: the client certificate and the CA for Prometheus, in a secret in this namespace.
   tls:
-    # Empty: the nodes' secret, which must then hold one certificate for all nodes.  Any other subject needs `describe` on cluster:*.
+    # Empty: the nodes' secret, which must then hold one certificate for all nodes.  Any other principal needs `describe` on cluster:*.
     secretName: ""
     # The keys in the secret.  Empty: the same as for the nodes.
     certKey: ""

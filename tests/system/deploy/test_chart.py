@@ -182,7 +182,7 @@ def test_every_value_is_used_and_in_schema() -> None:
 def test_helm_refuses_invalid_values() -> None:
     said = {case.name: read_rendered(case) for case in REFUSED}
     assert "give tls.secretName" in said["refused-undecided"]
-    assert "two ways to listen" in said["refused-both"]
+    assert "mutually exclusive" in said["refused-both"]
     assert "give serviceMonitor.tls.secretName" in said["refused-monitor"]
     assert "backup.claimName belong together" in said["refused-no-claim"]
     assert "give objectStore.secretName" in said["refused-no-keys"]

@@ -104,14 +104,14 @@ capabilities:
 {{/* Refuses values that contradict each other, and requires an explicit choice for or against TLS. */}}
 {{- define "distlog.checked" -}}
 {{- if and .Values.tls.secretName .Values.insecure -}}
-{{- fail "tls.secretName and insecure are two ways to listen: give one of them" -}}
+{{- fail "tls.secretName and insecure are mutually exclusive: give one of them" -}}
 {{- end -}}
 {{- if not (or .Values.tls.secretName .Values.insecure) -}}
 {{- fail "give tls.secretName, a secret with certificates, or insecure=true if everybody in the network may do everything" -}}
 {{- end -}}
 {{- $own := .Values.serviceMonitor.tls -}}
 {{- if and .Values.serviceMonitor.enabled (not .Values.insecure) (not $own.secretName) (contains "$(NODE_ID)" .Values.tls.certKey) -}}
-{{- fail "give serviceMonitor.tls.secretName: the secret of the nodes has a certificate for each of them, and Prometheus needs one of its own" -}}
+{{- fail "give serviceMonitor.tls.secretName: each node has its own certificate, so Prometheus needs its own too" -}}
 {{- end -}}
 {{- range $name, $store := pick .Values "backup" "objectStore" -}}
 {{- if ne (hasPrefix "/" $store.url) (not (empty $store.claimName)) -}}

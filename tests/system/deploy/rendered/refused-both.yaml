@@ -1,1 +1,1 @@
-# Error: tls.secretName and insecure are two ways to listen: give one of them
+# Error: tls.secretName and insecure are mutually exclusive: give one of them

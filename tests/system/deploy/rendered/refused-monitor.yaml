@@ -1,1 +1,1 @@
-# Error: give serviceMonitor.tls.secretName: the secret of the nodes has a certificate for each of them, and Prometheus needs one of its own
+# Error: give serviceMonitor.tls.secretName: each node has its own certificate, so Prometheus needs its own too

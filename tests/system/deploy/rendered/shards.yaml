@@ -826,14 +826,14 @@ spec:
 ---
 # Source: distlog/templates/notes.yaml
 notes: |
-  Empty nodes only join the cluster that exists, because expect is 0:
+  Empty nodes only join an existing cluster, because expect is 0:
   
     kubectl --namespace default rollout status statefulset/distlog
     kubectl --namespace default exec distlog-0 -- distlog cluster status --server distlog.default.svc:8400 --tls-ca /etc/distlog/tls/ca.crt --tls-cert /etc/distlog/tls/tls.crt --tls-key /etc/distlog/tls/tls.key
   
   Clients in the cluster connect to distlog.default.svc:8400, and Kafka clients to port 9092 there.
-  Shard 1 is statefulset/distlog-s1.  Its certificates must name its pods, *.distlog-s1-nodes.default.svc and distlog.default.svc.
-  Shard 2 is statefulset/distlog-s2.  Its certificates must name its pods, *.distlog-s2-nodes.default.svc and distlog.default.svc.
+  Shard 1 is statefulset/distlog-s1.  Its certificates must contain its pods, *.distlog-s1-nodes.default.svc and distlog.default.svc.
+  Shard 2 is statefulset/distlog-s2.  Its certificates must contain its pods, *.distlog-s2-nodes.default.svc and distlog.default.svc.
 ---
 # Source: distlog/templates/service-monitor.yaml
 apiVersion: monitoring.coreos.com/v1

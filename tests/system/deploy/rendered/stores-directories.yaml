@@ -338,7 +338,7 @@ spec:
 ---
 # Source: distlog/templates/notes.yaml
 notes: |
-  Empty nodes only join the cluster that exists, because expect is 0:
+  Empty nodes only join an existing cluster, because expect is 0:
   
     kubectl --namespace default rollout status statefulset/distlog
     kubectl --namespace default exec distlog-0 -- distlog cluster status --server distlog.default.svc:8400

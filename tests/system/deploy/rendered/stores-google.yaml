@@ -354,7 +354,7 @@ spec:
 ---
 # Source: distlog/templates/notes.yaml
 notes: |
-  3 empty nodes form a cluster and then take records:
+  3 empty nodes form a cluster and then accept writes:
   
     kubectl --namespace default rollout status statefulset/distlog
     kubectl --namespace default exec distlog-0 -- distlog cluster status --server distlog.default.svc:8400
