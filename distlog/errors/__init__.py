@@ -96,7 +96,7 @@ class NotAuthorized(DistlogError):
             return (
                 f"{self.subject!r} may not {self.action} {self.resource!r} at this node, because "
                 "it lacks the policy file that protects its cluster: restart it with --acl-policy "
-                f"(docs/operate/security-reference.md#a-policy-file; request {self.request_id} in "
+                f"(docs/operate/permissions.md#a-policy-file; request {self.request_id} in "
                 "the audit log)"
             )
         if self.denial is not None:

@@ -51,7 +51,7 @@ Invariants
 - A node starts only with its own journal, of its latest run.  A journal directory and its data
   directory name each other, and count their starts (`journal_directory`).  No rename or link
   crosses between them.  Some older copies go unnoticed
-  (docs/operate/cluster-reference.md#older-copies-that-a-node-cannot-detect).
+  (docs/operate/clusters.md#old-copies).
 - Readers decode a stored batch under `StoredBatch.guard`.  A malformed batch then raises
   CorruptBatch, as a damaged one does.  A move copies batches without decoding them.
 

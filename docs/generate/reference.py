@@ -57,7 +57,7 @@ VARIABLES_HEAD = """
 
 Beside the settings, only these variables change a node. It hides the other variables of its
 libraries, such as gRPC and NumPy, and logs their names. This does not apply to
-[a log inside your program](../use/embedded.md).
+[a log inside your program](../use/client.md#run-without-a-server).
 
 | variable | is for |
 |---|---|"""
@@ -70,7 +70,7 @@ Python programs get these errors as classes of `distlog.errors`, with the detail
 ANSWERS_HEAD = """
 Each class has a *reason*, such as `NO_LEADER` for `NoLeader`, which is its heading below.
 Plain gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain
-`distlog`, and in [text trailers](../reference/grpc.md#errors).
+`distlog`, and in [text trailers](../use/grpc.md#errors).
 
 Texts may change. To tell errors of one class apart, use the field `cause`, which some errors of
 `InvalidRequest` and `UpgradeNeeded` have. The module `distlog.errors.causes` lists its values.

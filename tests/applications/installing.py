@@ -14,7 +14,7 @@ PROGRAMS = Path(__file__).parent / "programs"
 INSTALLED = ROOT / ".venv" / "applications"
 INSTALL_TIMEOUT_S = 900
 
-# docs/reference/kafka-compatibility.md lists these versions.
+# docs/reference/kafka.md lists these versions.
 PYTHON_PACKAGES = {
     "quix": ["quixstreams==3.28.1"],
     # Faust cannot import aiokafka 0.15.

@@ -80,28 +80,31 @@ def test_mentioned_make_targets_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("term", "page"),
+    ("page", "terms"),
     [
-        ("mtls", "operate/certificates.md"),
-        ("jwt", "operate/tokens.md"),
-        ("backpressure", "use/client.md"),
-        ("fastapi", "use/fastapi.md"),
-        ("django", "use/django.md"),
-        ("outbox", "use/outbox.md"),
-        ("jupyter", "use/jupyter.md"),
-        ("graceful-shutdown", "use/graceful-shutdown.md"),
-        ("grpcurl", "use/grpc.md"),
-        ("failover", "operate/clusters.md"),
-        ("high-availability", "operate/clusters.md"),
-        ("split-brain", "concepts/replication.md"),
-        ("network-partition", "concepts/replication.md"),
-        ("write-ahead-log", "concepts/storage.md"),
-        ("rpo", "operate/backup.md"),
-        ("troubleshooting", "operate/runbooks.md"),
+        ("concepts/replication.md", "deduplication network-partition quorum split-brain"),
+        ("concepts/storage.md", "write-ahead-log"),
+        ("guarantees.md", "data-loss redelivered"),
+        ("operate/backup.md", "rpo"),
+        ("operate/certificates.md", "mtls"),
+        ("operate/clusters.md", "failover high-availability quorum"),
+        ("operate/deploy.md", "docker kubernetes"),
+        ("operate/object-store.md", "s3 tiered-storage"),
+        ("operate/permissions.md", "acl"),
+        ("operate/runbooks.md", "troubleshooting"),
+        ("operate/tokens.md", "authentication jwt sasl"),
+        ("use/client.md", "backpressure graceful-shutdown jupyter throughput"),
+        ("use/django.md", "django fastapi outbox"),
+        ("use/from-kafka.md", "disaster-recovery"),
+        ("use/groups.md", "at-least-once rebalancing"),
+        ("use/grpc.md", "grpcurl"),
+        ("use/queues.md", "at-least-once dead-letter-queue redelivery"),
+        ("use/transactions.md", "exactly-once"),
     ],
 )
-def test_search_term_is_in_a_heading(term: str, page: str) -> None:
-    assert any(term in heading for heading in headings_of(ROOT / "docs" / page))
+def test_search_term_is_in_a_heading(page: str, terms: str) -> None:
+    headings = " ".join(headings_of(ROOT / "docs" / page))
+    assert [term for term in terms.split() if term not in headings] == []
 
 
 def test_ci_runs_the_commands_of_the_readme() -> None:

@@ -53,7 +53,7 @@ PROTECT_PAUSE_S = 0.5
 FILE_MISSING = (
     "a policy file protects this cluster, but this node has neither a file nor rules, so it admits "
     "only --acl-administrators: restart it with --acl-policy "
-    "(docs/operate/security-reference.md#a-policy-file)"
+    "(docs/operate/permissions.md#a-policy-file)"
 )
 TWO_POLICIES = (
     "the cluster's rules have changed, but this node ignores them for its policy file: give "

@@ -210,7 +210,7 @@ INTENDED = (
     ),
     Difference(
         "Members of streams groups get `UNSUPPORTED_VERSION`",
-        "distlog [does not have them](../reference/kafka-compatibility.md#what-does-not-work)",
+        "distlog [does not have them](../reference/kafka.md#what-does-not-work)",
         {
             "StreamsGroupHeartbeat": r"error_code: 69 -> 35$",
             "ApiVersions": r"\.StreamsGroupHeartbeat: 1 -> 0$",
@@ -272,7 +272,7 @@ INTENDED = (
     Difference(
         "Groups have fewer settings, with wider ranges. The first setting of a share group creates "
         "it, and a dead-letter topic that exists must take dead letters",
-        "see [their settings](../use/kafka-consumers.md#share-groups)",
+        "see [their settings](../use/kafka.md#share-groups)",
         {
             "share_configs": r"configs\[(consumer\.assign|streams\.|distlog\.|share\.assign)"
             r"|groups\[\$s\]: absent"
@@ -281,7 +281,7 @@ INTENDED = (
     ),
     Difference(
         "An ACL that names a host gets `INVALID_REQUEST`, as do all others in its request",
-        "[ACL rules](../operate/security-reference.md#kafkas-acls) apply to all hosts",
+        "[ACL rules](../operate/permissions.md#kafkas-acls) apply to all hosts",
         {"CreateAcls": r"one host .*: 0 -> 42$"},
     ),
     Difference(
