@@ -27,9 +27,9 @@ A sender runs the bridge in a thread, so that its first task costs no start of P
 Invariants
 - Celery's processes never start grpcio for distlog, so they may fork at any time.
 - Workers and programs with gevent start no thread for distlog.
-- The bridge listens at no address.  Only the program and its children can use its login.
+- The bridge listens at no address.  Only the program and its children can use its credentials.
 - A requeued task is the same job with one more attempt, never a copy.
-- A send that kombu repeats is the same write, with the same producer id and sequence.
+- A send that kombu retries is the same write, with the same producer id and sequence.
 
 Only the import and the names of the schedulers are public, not the modules.
 """

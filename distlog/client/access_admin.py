@@ -16,7 +16,7 @@ from distlog.security.passwords import PASSWORD_LENGTH_MAX, new_credentials
 
 class AccessMethods(AdminCalls):
     async def whoami(self) -> Identity:
-        """Return this client's subject and groups, and the rules and quotas that concern it.
+        """Return this client's principal (`subject`), and its groups, ACL rules and quotas.
 
         The call needs no permission.
 
@@ -39,9 +39,9 @@ class AccessMethods(AdminCalls):
         )
 
     async def policy(self) -> Sequence[Rule]:
-        """Return the rules of the cluster in the order in which they were added.
+        """Return the ACL rules of the cluster in the order in which they were added.
 
-        Without rules, everybody may do everything.
+        Without ACL rules, every client has all permissions.
         """
         request = log_pb2.GetPolicyRequest()
         response = await self._at_leader(lambda node: node.cluster.GetPolicy, request)
@@ -55,17 +55,17 @@ class AccessMethods(AdminCalls):
         may_open: bool = False,
         force: bool = False,
     ) -> PolicyChange:
-        """Add and remove rules in one step.
+        """Add and remove ACL rules in one atomic change.
 
         Args:
             add: The rules to add.  Existing rules are ignored.
             remove: The rules to remove.  Missing rules are ignored.
-            may_open: Whether to allow removing the last rule.  Everybody may then do everything,
-                even in a cluster that a policy file has protected.
+            may_open: Whether to allow removing the last rule.  Every client then has all
+                permissions, even in a cluster that a policy file has protected.
             force: Whether to allow a change after which the caller can no longer change the policy.
 
         Returns:
-            The numbers of all, added and removed rules.
+            The number of rules after the change, and how many were added and removed.
 
         Raises:
             InvalidRequest: A rule is invalid, or the change needs `may_open` or `force`.
@@ -81,10 +81,10 @@ class AccessMethods(AdminCalls):
         return PolicyChange(response.rule_count, response.added_count, response.removed_count)
 
     async def set_user(self, name: str, password: str) -> None:
-        """Add a user who logs in with a password, or change a user's password.
+        """Add a user who authenticates with a password, or change a user's password.
 
         The client sends only SCRAM credentials, never the password itself.
-        The policy decides what the user may do, with `name` as the subject of its rules.
+        The user's permissions come from the ACL rules whose principal (`subject`) is `name`.
 
         Args:
             name: The name of the user.
@@ -114,7 +114,7 @@ class AccessMethods(AdminCalls):
         await self._change(lambda node: node.cluster.RemoveUser, request, already_done=UserNotFound)
 
     async def list_users(self) -> Sequence[User]:
-        """Return the users who log in with a password, in the order in which they were added.
+        """Return the users who have a password, in the order in which they were added.
 
         Raises:
             NotAuthorized: The caller may not list users.

@@ -36,7 +36,7 @@ from distlog.errors import GroupNotFound, InvalidRequest
 
 class GroupMethods(AdminCalls):
     async def list_groups(self) -> Sequence[GroupSummary]:
-        """Return all consumer groups by name, including those of Kafka clients."""
+        """Return all consumer groups, sorted by name, including those of Kafka clients."""
         request = log_pb2.ListGroupsRequest()
         response = await self._at_leader(lambda node: node.groups.ListGroups, request)
         return [summary_of(group) for group in response.groups]
@@ -69,7 +69,8 @@ class GroupMethods(AdminCalls):
 
         Args:
             group: The name of the group.
-            to: The new offset, or "earliest" or "latest" for an end of each partition.
+            to: The new offset, or "earliest" or "latest" for the start or the end of each
+                partition.
             timestamp_ms: Instead of `to`: continue with the records from this time on.  A timedelta
                 means that long ago.
             topic: The topic to reset; "" for all topics of the group.
@@ -107,7 +108,7 @@ class GroupMethods(AdminCalls):
         )
 
     async def offset_lifetime_ms(self) -> int:
-        """Return how long a group without members keeps its offsets; 0 means for ever."""
+        """Return how long a group without members keeps its offsets; 0 means forever."""
         request = log_pb2.GetOffsetLifetimeRequest()
         response = await self._at_leader(lambda node: node.groups.GetOffsetLifetime, request)
         return response.lifetime_ms
@@ -118,7 +119,7 @@ class GroupMethods(AdminCalls):
         The lifetime also applies to existing groups.
 
         Args:
-            lifetime_ms: The lifetime; 0 means for ever.
+            lifetime_ms: The lifetime; 0 means forever.
         """
         lifetime_ms = duration_ms("lifetime_ms", lifetime_ms)
         request = log_pb2.SetOffsetLifetimeRequest(lifetime_ms=lifetime_ms)

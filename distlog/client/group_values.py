@@ -32,11 +32,11 @@ class GroupOptions(TypedDict, total=False):
         auto_commit: Whether offsets are committed in the background, as by default.  With False,
             only `commit` and transactions commit them.  The first transaction sets it to False.
         commit_interval_s: The interval of these commits; by default 1 s.  After a crash, the
-            records of one interval are read again.
+            records of one interval are redelivered.
         session_timeout_s: If the cluster does not hear from the program for this long, its
             partitions go to other members; by default 10 s.  A member that hears from no leader for
-            this long gives them up, until a leader answers.
-        release_timeout_s: How long a record in progress may delay the move of its partition to
+            this long gives up its partitions until a leader answers.
+        release_timeout_s: How long an in-flight record may delay the move of its partition to
             another member; by default 300 s.
         handler_timeout_s: If the program does not ask for the next record for this long, its
             partitions go to other members; by default None, for no limit.
@@ -143,7 +143,7 @@ class GroupPartition:
         offset: The committed offset, which is the next one to read; None: none is committed.
         start_offset: The first offset that is still kept.
         high_watermark: One past the last committed record.
-        lag: The number of existing records that are not read yet.
+        lag: The number of existing records that the group has not read yet.
         metadata: The text that a client committed with the offset.
     """
 

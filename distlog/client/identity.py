@@ -11,21 +11,22 @@ class Identity:
     """The caller as a node sees it.
 
     Attributes:
-        subject: The caller's name in rules; "" if the caller is anonymous.
-        login: "token", "password", "certificate" or "none".
+        subject: The caller's principal, which is its name in ACL rules; "" if the caller is
+            anonymous.
+        login: How the caller has authenticated: "token", "password", "certificate" or "none".
         groups: The groups in the token, each with the prefix `oidc-group:`.
         expires_ms: When the token expires, in milliseconds since the Unix epoch; None without a
             token.
-        is_administrator: Whether --acl-administrators names the subject or one of its groups.  The
-            caller may then do everything.
-        needs_no_rule: Whether the cluster has no rules, and lets this caller do everything.
-        has_own_model: True if the node has --acl-model, so it cannot tell which rules concern the
-            caller.
-        rules: The rules for the subject, its groups, their roles, and everybody.
-        quotas: The limits that apply to the subject: with this client's id, and with each other
-            client id that has a quota for this subject.
+        is_administrator: Whether --acl-administrators lists the principal or one of its groups.
+            The caller then has all permissions.
+        needs_no_rule: Whether the cluster has no ACL rules, and gives this caller all permissions.
+        has_own_model: True if the node has --acl-model, so it cannot tell which ACL rules apply to
+            the caller.
+        rules: The ACL rules for the principal, its groups, their roles, and everybody.
+        quotas: The limits that apply to the principal: with this client's id, and with each other
+            client id that has a quota for this principal.
         whole_subject: Kafka's name of the caller's certificate, such as "CN=alice,O=shop", which
-            rules may use too; "" if no certificate names the caller.
+            ACL rules may use too; "" if no certificate identifies the caller.
     """
 
     subject: str

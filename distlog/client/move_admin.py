@@ -47,12 +47,12 @@ class MovePlan:
         source: The shard that has the partitions.
         target: The shard that gets them.
         topics: The partitions that move; empty if nothing is left to move.
-        warnings: What clients lose by the move, as sentences.
+        warnings: The adverse effects of the move on clients, as sentences.
         objections: Why the move cannot start without `allow_split` or `allow_leaving_first_shard`;
             empty if the request needs no further option.
         unmovable: The topics that a drain leaves behind, each with the reason and the remedy.
-        later_sources: Further shards with requested partitions.  Repeat the request when this
-            move is done.
+        later_sources: Further shards with requested partitions.  Send the same request again when
+            this move is done.
     """
 
     move_id: int
@@ -77,7 +77,7 @@ class MoveStatus:
         phase: "copying", "quiescing", "sealed", "committed" and "done", in this order; or
             "waiting" for `resume_move`, or "cancelled".
         size: The bytes of the partitions; 0 while unknown.
-        remaining_size: The bytes that the target still lacks.
+        remaining_size: The bytes that the target does not have yet.
         rate_max: The limit of the copy in bytes per second; 0 for none.
         rerun_jobs: Whether the move goes ahead while jobs run.
         failure_count: The number of failed cutovers.
@@ -123,20 +123,21 @@ class MoveMethods(AdminCalls):
     ) -> MovePlan:
         """Begin to move partitions to another shard, and return the plan.
 
-        The cluster finishes the move by itself: see `wait_for_move`.  A repeated call returns the
-        running move.  A move has one source, so call again for the plan's `later_sources`.
+        The cluster finishes the move automatically: see `wait_for_move`.  A retried call returns
+        the running move.  A move has one source, so call again for the plan's `later_sources`.
 
         Args:
-            topics: A topic, or several that change their shard at the same instant.
+            topics: A topic, or several that change their shard at the same time.
             to: The shard that gets the partitions.
             partitions: The numbers of the partitions in each topic; None for all.
             rate_max: The limit of the copy in bytes per second, 50 MiB by default; 0 for none.
             allow_split: Whether a topic on one shard may end up on several.  Python's transactions
                 can then no longer write to it.
             allow_leaving_first_shard: Whether a topic may leave shard 0.  Python transactions that
-                commit offsets can then no longer write to it, and clients that know no shards can
+                commit offsets can then no longer write to it, and clients without shard support can
                 no longer use it.
-            rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
+            rerun_jobs: Whether to go ahead while jobs of queues run.  These jobs are then
+                redelivered.
             wait_s: How long the cutover waits for running jobs and open transactions, at most a
                 day.  The defaults are 30 s for jobs and 10 s for Kafka's transactions, and a
                 shorter time does not lower them.  If the cutover holds a transaction back beyond
@@ -181,7 +182,7 @@ class MoveMethods(AdminCalls):
 
         From now on, the shard gets no new partitions.
 
-        The plan's `unmovable` names the topics that stay.  The shard remains in the cluster.
+        The plan's `unmovable` lists the topics that stay.  The shard remains in the cluster.
 
         See `move_topics` for the other arguments.
 
@@ -222,7 +223,7 @@ class MoveMethods(AdminCalls):
     async def undrain_shard(self, shard: int) -> None:
         """Allow new partitions on a drained shard again.
 
-        No partition moves back, and a running move goes on.
+        No partition moves back, and a running move continues.
 
         Args:
             shard: The shard's number.
@@ -241,7 +242,7 @@ class MoveMethods(AdminCalls):
 
         Args:
             move_id: The id from the move's plan.
-            timeout_s: After this time, return the status in any phase.  The move goes on.
+            timeout_s: After this time, return the status in any phase.  The move continues.
 
         Returns:
             The status.  Only the phase "done" means success.
@@ -289,7 +290,7 @@ class MoveMethods(AdminCalls):
             wait_s: As for `move_topics`; None keeps the setting.
 
         Raises:
-            InvalidRequest: The move does not run.
+            InvalidRequest: The move is not running.
         """
         request = log_pb2.ResumeMoveRequest(
             move_id=whole_number("move_id", move_id),

@@ -50,8 +50,8 @@ class NodeMethods(AdminCalls):
         """Return the status of the node at `address`, with a single attempt.
 
         Args:
-            address: One of the client's own addresses, which means the node that answers there; or
-                the host:port that a member advertises.
+            address: The host:port that a member advertises, or one of the addresses that the client
+                was given.  The latter means whichever node answers there.
 
         Raises:
             Unreachable: The node does not answer.
@@ -102,8 +102,8 @@ class NodeMethods(AdminCalls):
         The call makes a single attempt.
 
         Args:
-            address: One of the client's own addresses, which means the node that answers there; or
-                the host:port that a member advertises.
+            address: The host:port that a member advertises, or one of the addresses that the client
+                was given.  The latter means whichever node answers there.
 
         Raises:
             Unreachable: The node does not answer.
@@ -117,8 +117,8 @@ class NodeMethods(AdminCalls):
         The node then stops.
 
         Args:
-            address: One of the client's own addresses, which means the node that answers there; or
-                the host:port that a member advertises.
+            address: The host:port that a member advertises, or one of the addresses that the client
+                was given.  The latter means whichever node answers there.
 
         Returns:
             The id of the node.
@@ -163,20 +163,21 @@ class NodeMethods(AdminCalls):
         await self._at_leader(lambda node: node.cluster.AddMember, request)
 
     async def remove_member(self, node_id: str, *, force: bool = False) -> None:
-        """Remove a member, whether it runs or not.
+        """Remove a member, whether it is running or not.
 
         If the member leads, it first transfers leadership.  The call waits for other membership
         changes that are under way.
 
         Args:
             node_id: The id of the node.
-            force: Whether to remove it even if too few of the others run to form a majority.
+            force: Whether to remove it even if too few other members are running to form a
+                majority.
 
         Raises:
             MemberNotFound: The cluster has no such member.
             MembershipChangeRefused: The cluster cannot do without the member.
             LeadershipNotTransferred: The member leads, and no other node took over.
-            OutcomeUnknown: The member may be removed.
+            OutcomeUnknown: The member may have been removed.
         """
         check_texts(node_id=node_id)
         request = log_pb2.RemoveMemberRequest(node_id=node_id, force=flag("force", force))

@@ -27,14 +27,14 @@ class ClientQuota:
     """The limits of a client at each node.  A limit of None is not set.
 
     If `subject` or `client_id` is empty, clients share the limits regardless of that name.
-    If it is "*", each subject or id without a quota of its own gets these limits.
+    If it is "*", each principal or id without a quota of its own gets these limits.
 
     Attributes:
-        subject: The limited subject.
-        client_id: The limited client id.
+        subject: The principal that the limits apply to.
+        client_id: The client id that the limits apply to.
         producer_byte_rate: The limit for writes, in bytes per second.
         consumer_byte_rate: The limit for reads, in bytes per second.
-        request_percentage: A node's time, in percent of one core.
+        request_percentage: The limit for a node's processing time, in percent of one core.
     """
 
     subject: str
@@ -53,7 +53,8 @@ class QuotaUsage:
         quota: The client, and the limits that apply to it.
         write_rate: The written bytes per second.
         read_rate: The read bytes per second.
-        time_percentage: The node's time that the client has used, in percent of one core.
+        time_percentage: The node's processing time that the client has used, in percent of one
+            core.
         throttled_percentage: The share of the time in which a request of the client had to wait.
     """
 
@@ -75,16 +76,16 @@ class QuotaMethods(AdminCalls):
         consumer_byte_rate: int | None = None,
         request_percentage: float | None = None,
     ) -> None:
-        """Set limits for a subject, a client id, or both.
+        """Set limits for a principal (`subject`), a client id, or both.
 
         A limit of None stays as it is, and 0 removes the limit.
 
         Args:
-            subject: The subject to limit.  "*" stands for each subject without a quota of its own.
+            subject: The principal to limit.  "*" stands for each one without a quota of its own.
             client_id: The client id to limit.  "*" stands for each id without a quota of its own.
             producer_byte_rate: The limit for writes at each node, in bytes per second.
             consumer_byte_rate: The limit for reads at each node, in bytes per second.
-            request_percentage: The limit for each node's time, in percent of one core.
+            request_percentage: The limit for each node's processing time, in percent of one core.
 
         Raises:
             InvalidRequest: A name or a limit is invalid, or no limit is given.
@@ -115,7 +116,7 @@ class QuotaMethods(AdminCalls):
         """Remove all limits of a quota, if it has any.
 
         Args:
-            subject: The quota's subject, as for `set_quota`.
+            subject: The quota's principal, as for `set_quota`.
             client_id: The quota's client id, as for `set_quota`.
 
         Raises:

@@ -37,7 +37,7 @@ BUILT_IN = ("google/protobuf/", "google/type/", "confluent/")
 
 @dataclass(frozen=True, slots=True)
 class SchemaReference:
-    """Says that a name in a schema stands for a version of another subject.
+    """A reference from a name in a schema to a version of another subject.
 
     Attributes:
         name: The full name of an Avro type, the path of a Protobuf import, or the URL of a `$ref`.
@@ -57,8 +57,8 @@ class SchemaVersion:
     Attributes:
         subject: The name of the schema subject.
         version: The number of the version in its subject.
-        schema_id: The id by which records name the schema.
-        guid: The schema's GUID, by which headers name it.
+        schema_id: The id by which records refer to the schema.
+        guid: The schema's GUID, by which headers refer to it.
         schema_type: AVRO, PROTOBUF or JSON.
         text: The schema itself.
         references: The versions of other subjects that the schema refers to.
@@ -186,7 +186,8 @@ class SchemaMethods(AdminCalls):
         See `find_schema` for the other arguments.
 
         Args:
-            version: Compare only with this version; 0 for those that the compatibility level names.
+            version: Compare only with this version; 0 for the versions that the compatibility level
+                requires.
 
         Raises:
             SchemaInvalid: The schema cannot be parsed.
@@ -257,7 +258,7 @@ class SchemaMethods(AdminCalls):
         return _version(response.found, response.dependencies)
 
     async def list_schemas(self, prefix: str = "") -> list[SchemaSubject]:
-        """Return the schema subjects that the caller may describe, by name.
+        """Return the schema subjects that the caller may describe, sorted by name.
 
         A subject in the result may have only deleted versions, or only settings.
 

@@ -47,7 +47,7 @@ Encoded = Keyed | bytes | None
 
 
 class Encoder:
-    """Encodes values with one schema, as bytes that name this schema.
+    """Encodes values with one schema, as bytes that refer to this schema.
 
     Call the encoder from any thread.  It needs no connection.
 
@@ -74,7 +74,7 @@ class Encoder:
             value: Python values that fit the schema, or a Protobuf message.
 
         Raises:
-            SchemaMismatch: The value does not fit the schema.  The error names the field.
+            SchemaMismatch: The value does not fit the schema.  The error reports the field.
         """
         return self._start + self.schema.encode(value, self._message)
 
@@ -159,7 +159,7 @@ class EncodingMethods(SchemaMethods):
     async def decode(
         self, record: Encoded, *, key: bool = False, into: type | None = None, as_json: bool = False
     ) -> Any:
-        """Decode the value or the key of a record with the schema that it names.
+        """Decode the value or the key of a record with the schema that it refers to.
 
         Args:
             record: A record, a job, or bytes.
@@ -171,9 +171,9 @@ class EncodingMethods(SchemaMethods):
             Python values for Avro and JSON, a message for Protobuf, and None for a tombstone.
 
         Raises:
-            SchemaMismatch: The bytes name no schema, or do not fit it.  With `into`, they must
+            SchemaMismatch: The bytes refer to no schema, or do not fit it.  With `into`, they must
                 fit that class instead.
-            SchemaNotFound: The registry does not have the named schema.
+            SchemaNotFound: The registry does not have the schema that the bytes refer to.
         """
         framed = framed_of(record, key)
         if framed is None:

@@ -34,16 +34,17 @@ class ShardSummary:
         members: Its nodes, without their progress.
         partition_count: The number of partitions that it stores.
         size: The bytes of these partitions; None if the shard has not reported them.
-        orders_behind: The number of changes of shard 0 that it has not applied.
-        differing_flags: The flags of its leader that should be the same as on shard 0.
+        orders_behind: The number of shard 0's metadata records that it has not applied.
+        differing_flags: The flags of its leader that differ from those on shard 0, but should be
+            the same.
         is_full: Whether it refuses records for lack of space.
         free_size: The free bytes on the fullest data disk of its voters. This figure and the rates
             are None if the shard has not reported them lately.
         byte_rate: The bytes that it appends in a second, over the last 10 seconds.
         record_rate: The records that it appends in a second, over the last 10 seconds.
         is_draining: Whether it gets no new partitions, after `drain_shard`.
-        stale_partitions: Up to 100 partitions that have moved away, but of which a recovery has
-            left a hidden copy on this shard.  `distlog shard discard` deletes these copies.
+        stale_partitions: Up to 100 partitions that have moved away, but still have a hidden copy on
+            this shard after a recovery.  `distlog shard discard` deletes these copies.
         stale_size: The bytes of all such copies.
     """
 
@@ -68,7 +69,7 @@ class ShardSummary:
 
 class ShardMethods(AdminCalls):
     async def list_shards(self) -> Sequence[ShardSummary]:
-        """Return the shards by number.  A cluster without data shards has only shard 0.
+        """Return the shards, sorted by number.  A cluster without data shards has only shard 0.
 
         Raises:
             NoLeader: Shard 0 has no leader.

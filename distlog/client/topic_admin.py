@@ -80,12 +80,12 @@ class TopicMethods(AdminCalls):
         return (await self._description(topic)).has_ordered_queue
 
     async def list_topics(self) -> list[TopicRange]:
-        """Return the topics that the caller may describe, by name.
+        """Return the topics that the caller may describe, sorted by name.
 
         With `describe` on the cluster, that is every topic that was created before the call.
 
         Raises:
-            NotAuthorized: No rule lets the caller describe the cluster or any topic.
+            NotAuthorized: No ACL rule lets the caller describe the cluster or any topic.
             ShardUnavailable: A shard of one of the topics is down.
         """
         request = log_pb2.ListTopicsRequest()
@@ -116,7 +116,8 @@ class TopicMethods(AdminCalls):
             partition_count: Several partitions spread the records by key.  The order is kept within
                 each partition.
             segment_size_max: The size of a full segment in bytes; 0 for the default, 64 MiB.
-            segment_record_count_max: The records of a full segment; 0 for the default, 1 Mi.
+            segment_record_count_max: The number of records in a full segment; 0 for the default,
+                1,048,576.
             retention_size: Keep at least this many bytes; 0 for no limit.
             retention_age_ms: Keep all records younger than this; 0 for no limit.
             record_size_max: The largest record in bytes, at most 7 MiB; 0 for the nodes' limit.
@@ -194,7 +195,7 @@ class TopicMethods(AdminCalls):
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
                 its old value in its old partition.  Implies `allow_split`.
             allow_split: Whether a topic on one shard may gain another.  `transaction` then cannot
-                write it, and clients that know no shards cannot use it.
+                write it, and clients without shard support cannot use it.
             shards: The shards for the new partitions, as in `create_topic`.  By default those that
                 the topic was created with.
 
@@ -203,7 +204,7 @@ class TopicMethods(AdminCalls):
 
         Raises:
             InvalidRequest: The number of partitions would not grow, the topic needs `force` or
-                `allow_split`, or the dead-letter topic of a queue lacks a new shard.
+                `allow_split`, or the dead-letter topic of a queue has no partition on a new shard.
             TopicNotFound: The topic does not exist.
         """
         request = log_pb2.AddPartitionsRequest(
@@ -245,7 +246,7 @@ class TopicMethods(AdminCalls):
 
         Args:
             segment_size_max: The size of a full segment in bytes.
-            segment_record_count_max: The records of a full segment.
+            segment_record_count_max: The number of records in a full segment.
             partition_count: As for `add_partitions`.
             force: As for `add_partitions`.
             allow_split: As for `add_partitions`.

@@ -170,9 +170,9 @@ class Cluster:
     # --- One node ---
 
     def records(self, name: str, topic: str | None = None) -> list[Record]:
-        """Return the records that one node has itself, one partition after the other.
+        """Return the records of one node's own replica, one partition after the other.
 
-        Of a topic on several shards, a node has only the partitions of its own shard.
+        If a topic spans several shards, a node has only the partitions of its own shard.
 
         The call waits until a restarted node answers.  If the node reaches a majority, the call
         also waits until the node has all acknowledged records.
@@ -206,7 +206,7 @@ class Cluster:
 
         The result has the records of Raft's journal, and the older ones that a checkpoint has
         moved to the topic's log.  They have no offsets, because only a commit assigns those.
-        The journal also holds writes that are refused when they are applied, such as a repeated
+        The journal also holds writes that are refused when they are applied, such as a duplicate
         batch.  Records that were trimmed, deleted or moved to another shard stay in the result
         until the node's next checkpoint.
 
@@ -362,7 +362,7 @@ class Cluster:
                 self._supervisor.signal(name, signal.SIGSTOP)
 
     def resume(self, *names: str) -> None:
-        """Continue the named nodes after `pause`.  Without names, continue all nodes.
+        """Resume the named nodes after `pause`.  Without names, resume all nodes.
 
         Args:
             names: Names of nodes, such as "n1".
@@ -377,7 +377,7 @@ class Cluster:
         self._topic.update()
 
     def isolate(self, *names: str) -> None:
-        """Cut each named node off from all other nodes.  Without names, isolate all nodes.
+        """Disconnect each named node from all other nodes.  Without names, isolate all nodes.
 
         Clients still reach an isolated node.  The isolation lasts until `heal`, also across a
         restart.
@@ -397,7 +397,7 @@ class Cluster:
     def split(self, *groups: Iterable[str]) -> None:
         """Partition the network, so that each node reaches only the nodes of its own group.
 
-        The nodes that no group names form one more group.  The split replaces all earlier splits
+        The nodes that are in no group form one more group.  The split replaces all earlier splits
         and isolations.  Clients still reach every node.  The split lasts until `heal`, also across
         a restart.
 
@@ -441,7 +441,7 @@ class Cluster:
         self._topic.update()
 
     def repair(self) -> None:
-        """Undo all faults and changes of members.  The pytest fixtures do this before each test.
+        """Undo all faults and membership changes.  The pytest fixtures do this before each test.
 
         Afterwards all nodes run, vote and can reach each other, even if an earlier call was
         interrupted.  They keep their addresses and records.  A node that was removed joins again,

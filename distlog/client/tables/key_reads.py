@@ -38,8 +38,8 @@ class KeyMethods(AdminCalls):
         Args:
             topic: The name of the topic.
             key: The key.
-            start: Leave out the records before this offset.  "earliest" accepts that retention or
-                a trim has removed the first records.
+            start: Leave out the records before this offset.  With "earliest", it is no error if
+                retention or a trim has removed the first records.
             local: Whether the node answers from its own log alone.  Otherwise the result has every
                 write that was acknowledged before the call.
             prefer: The address of the node to ask first.
