@@ -95,7 +95,7 @@ class LogServicer:
         to the leader.
 
         It fails with RECORD_TOO_LARGE above the topic's limit, which is 1 MiB by default, and with
-        PARTITION_NOT_FOUND. If the request names a producer, it can also fail with OUT_OF_SEQUENCE,
+        PARTITION_NOT_FOUND. If the request has a producer id, it can also fail with OUT_OF_SEQUENCE,
         PRODUCER_FENCED or PRODUCER_UNKNOWN. A delayed job can fail with TOO_MANY_DELAYED_JOBS.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -118,8 +118,8 @@ class LogServicer:
         1,024 requests to answer, or 16 if one of them has a producer id or a condition.
 
         With a producer id, send at most 16 requests of a partition before you read their responses.
-        gRPC buffers responses, so the node does not enforce this. If the stream breaks, the node
-        recognises only the last 16 repeats: see ProduceRequest.sequence.
+        gRPC buffers responses, so the node does not enforce this. If the stream breaks, the node can
+        deduplicate only the last 16 writes: see ProduceRequest.sequence.
 
         The errors are those of Produce. The first refused request ends the stream, after the responses
         to all earlier requests. If the node refuses a request on arrival, it writes no later one. But
@@ -158,8 +158,8 @@ class LogServicer:
         at 16 requests of all partitions.
 
         A refused batch does not end the stream: its response has `error` set, so check that field.
-        Later batches of the same producer and partition then fail with OUT_OF_SEQUENCE until you send
-        the refused batch again. Later batches without a producer are written. As in ProduceStream, a
+        Later batches of the same producer and partition then fail with OUT_OF_SEQUENCE until you retry
+        the refused batch. Later batches without a producer are written. As in ProduceStream, a
         producer must itself limit its unanswered requests to 16 for each partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -191,7 +191,7 @@ class LogServicer:
         raise NotImplementedError('Method not implemented!')
 
     def OpenProducer(self, request, context):
-        """Opens an idempotent producer, whose writes you can repeat without storing them twice. Send it
+        """Opens an idempotent producer, whose writes you can retry without creating duplicates. Send it
         to the leader. A producer expires after 7 days without a write.
 
         With an existing id, the call starts a new epoch of that producer, and writes of older epochs
@@ -227,7 +227,8 @@ class LogServicer:
     def ConsumeKey(self, request, context):
         """Returns the committed records of one key. The topic needs `distlog.key.index.enable`.
 
-        If the key has a record behind an open Kafka transaction, the call waits for its end.
+        If the key has a record that an open Kafka transaction hides, the call waits until the
+        transaction ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -538,8 +539,8 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def WatchTopic(self, request, context):
-        """Describes a topic at once, and then at least every 4 s. This costs the node less than repeated
-        calls of DescribeTopic. The stream ends at the first error.
+        """Describes a topic immediately, and then at least every 4 s. This costs the node less than
+        repeated calls of DescribeTopic. The stream ends at the first error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -568,9 +569,9 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def TrimTopic(self, request, context):
-        """Deletes the records of one partition before an offset. Readers lose them at once, and the nodes
-        free the disk space later, in whole segments. It fails with OFFSET_OUT_OF_RANGE if the offset
-        is above the high watermark.
+        """Deletes the records of one partition before an offset. They become unreadable immediately, and
+        the nodes free the disk space later, in whole segments. It fails with OFFSET_OUT_OF_RANGE if
+        the offset is above the high watermark.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -579,7 +580,7 @@ class ClusterServicer:
     def AppendMirrored(self, request, context):
         """Appends another cluster's records to one partition of a mirror topic, at their offsets there.
         A mirror topic is created with the config "distlog.mirror.source", and refuses all other writes
-        until that config is reset. The caller needs the rights `produce` and `administer`.
+        until that config is reset. The caller needs the permissions `produce` and `administer`.
 
         The call is not atomic: after an error, some batches may be stored, but each only at its own
         offset. Continue at the partition's high watermark.
@@ -604,7 +605,7 @@ class ClusterServicer:
 
     def TransferLeadership(self, request, context):
         """Makes another voter the leader, and returns once that node leads. Writes that arrive meanwhile
-        wait, and then fail with NOT_LEADER, which names the new leader. The call fails with
+        wait, and then fail with NOT_LEADER, which reports the new leader. The call fails with
         LEADERSHIP_NOT_TRANSFERRED if the other node does not take over.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -630,11 +631,11 @@ class ClusterServicer:
 
     def RemoveMember(self, request, context):
         """Removes a member, whether it is running or not. Its data directory can never join again. To
-        remove itself, the leader first transfers leadership and fails with NOT_LEADER: repeat the call
+        remove itself, the leader first transfers leadership and fails with NOT_LEADER: retry the call
         at the new leader.
 
         Other errors are MEMBER_NOT_FOUND, MEMBERSHIP_CHANGE_REFUSED if the removal would harm the
-        cluster, and MEMBERSHIP_CHANGE_UNDER_WAY, after which you can repeat the call.
+        cluster, and MEMBERSHIP_CHANGE_UNDER_WAY, after which you can retry the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -642,7 +643,7 @@ class ClusterServicer:
 
     def SetTarget(self, request, context):
         """Sets how many voters the cluster should have. Further members stay learners, and replace voters
-        that have died. It can fail with MEMBERSHIP_CHANGE_UNDER_WAY: repeat it then.
+        that have died. It can fail with MEMBERSHIP_CHANGE_UNDER_WAY: retry it then.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -657,7 +658,7 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetPolicy(self, request, context):
-        """Returns the rules of the access policy. It fails with INVALID_REQUEST if the node reads its
+        """Returns the ACL rules of the access policy. It fails with INVALID_REQUEST if the node reads its
         policy from a file.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -665,45 +666,45 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ChangePolicy(self, request, context):
-        """Adds and removes rules in one atomic change. Each node enforces the change as soon as it has
-        applied it. The call fails with INVALID_REQUEST if the node reads its policy from a file.
+        """Adds and removes ACL rules in one atomic change. Each node enforces the change as soon as it
+        has applied it. The call fails with INVALID_REQUEST if the node reads its policy from a file.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetUser(self, request, context):
-        """Adds a user who logs in with a password, or replaces the password of a user.
+        """Adds a user who authenticates with a password, or replaces the password of a user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveUser(self, request, context):
-        """Removes a user. Connections that have logged in as this user end within a second. It fails with
-        USER_NOT_FOUND if there is no such user.
+        """Removes a user. Connections that have authenticated as this user end within a second. It fails
+        with USER_NOT_FOUND if there is no such user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListUsers(self, request, context):
-        """Returns the users who log in with a password, in the order in which they were added.
+        """Returns the users who have a password, in the order in which they were added.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WhoAmI(self, request, context):
-        """Returns the caller's subject and groups, and the rules and quotas that apply to the caller. It
-        needs no permission, and any node of any shard serves it.
+        """Returns the caller's principal (`subject`) and groups, and the ACL rules and quotas that apply
+        to the caller. It needs no permission, and any node of any shard serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetQuota(self, request, context):
-        """Sets or removes the limits of a subject, a client id, or a pair of both.
+        """Sets or removes the limits of a principal, a client id, or a pair of both.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -776,7 +777,7 @@ class ClusterServicer:
 
     def ReplaceShard(self, request, context):
         """Accepts a recovered, restored or empty group of nodes as a shard. Call it first without
-        `plan_id` to get a plan, and then with that id to execute the plan. You can repeat both calls.
+        `plan_id` to get a plan, and then with that id to execute the plan. You can retry both calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -799,8 +800,9 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def StartMove(self, request, context):
-        """Begins a move, which the cluster then finishes by itself. A repeated call returns the running
-        move. The call fails with INVALID_REQUEST if the plan has objections, or if another move runs.
+        """Begins a move, which the cluster then finishes automatically. A retried call returns the
+        running move. The call fails with INVALID_REQUEST if the plan has objections, or if another
+        move runs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1116,11 +1118,11 @@ class GroupsServicer:
     def AttendGroup(self, request, context):
         """Joins a group, or keeps a member in it. Call it in a loop, with the partitions that the member
         holds. The response comes when the member's partitions change, or after a third of the session
-        timeout. Call again at once after each response.
+        timeout. Call again immediately after each response.
 
-        If the response lacks a partition that you hold, stop reading it, finish the current record,
-        commit, and then call without that partition. No other member gets the partition before that,
-        unless `release_timeout_ms` passes.
+        If the response does not list a partition that you hold, stop reading it, finish the current
+        record, commit, and then call without that partition. No other member gets the partition before
+        that, unless `release_timeout_ms` passes.
 
         After GROUP_MEMBER_UNKNOWN the member has lost its partitions: stop reading, and join again
         with generation 0. GROUP_PROTOCOL_MISMATCH means that Kafka consumers or a queue use the name.
@@ -1130,7 +1132,7 @@ class GroupsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def LeaveGroup(self, request, context):
-        """Removes a member from its group, so that other members get its partitions at once. It fails
+        """Removes a member from its group, so that other members get its partitions immediately. It fails
         with GROUP_MEMBER_UNKNOWN if the member has left already.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1149,7 +1151,7 @@ class GroupsServicer:
     def FetchOffsets(self, request, context):
         """Returns the committed offsets of a group, including every commit that was acknowledged before
         the call. It fails with OFFSETS_PENDING if an open Kafka transaction may still change one of
-        them: repeat the call.
+        them: retry the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1277,9 +1279,9 @@ def add_GroupsServicer_to_server(servicer, server):
 
 class QueuesStub:
     """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
-    The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
-    again. A job that has failed for good becomes a dead letter. While the queue has no dead-letter
-    topic, such a job stays unfinished.
+    The worker accepts, retries or rejects the job. Delivery is at-least-once: if the lock expires,
+    the queue redelivers the job. A job that has exhausted its retries or was rejected becomes a dead
+    letter. While the queue has no dead-letter topic, such a job stays unfinished.
 
     Send these calls to the leader. Calls about a queue that does not exist fail with
     QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
@@ -1355,9 +1357,9 @@ class QueuesStub:
 
 class QueuesServicer:
     """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
-    The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
-    again. A job that has failed for good becomes a dead letter. While the queue has no dead-letter
-    topic, such a job stays unfinished.
+    The worker accepts, retries or rejects the job. Delivery is at-least-once: if the lock expires,
+    the queue redelivers the job. A job that has exhausted its retries or was rejected becomes a dead
+    letter. While the queue has no dead-letter topic, such a job stays unfinished.
 
     Send these calls to the leader. Calls about a queue that does not exist fail with
     QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
@@ -1371,7 +1373,7 @@ class QueuesServicer:
         JoinQueue.configs has the setting that prevents this.
 
         If the stream breaks, the worker keeps its locks for 3 s. To continue, open a new stream with
-        the same member id, list your jobs in `held`, and repeat the unconfirmed outcomes. The node
+        the same member id, list your jobs in `held`, and resend the unconfirmed outcomes. The node
         ends a stream that sends no request for `lock_ms` plus 10 s. It also ends the stream, with
         UNAVAILABLE, when a move to another shard ends locks of the worker. So begin no job until the
         new stream has confirmed its lock.
@@ -1422,7 +1424,8 @@ class QueuesServicer:
     def ChangeJobs(self, request, context):
         """Retries or cancels jobs that are not running, and answers for each. After OUTCOME_UNKNOWN, some
         jobs may have changed; after any other error, none has. It fails with NO_LEADER while a new
-        leader waits for workers to claim their jobs, and for a job behind an open transaction.
+        leader waits for workers to claim their jobs, and for a job that an open transaction holds
+        back.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1437,7 +1440,8 @@ class QueuesServicer:
 
     def ResetQueue(self, request, context):
         """Moves a queue to new offsets. All records before them count as finished, and the queue delivers
-        all later records again. It fails with GROUP_NOT_EMPTY if the queue has workers.
+        all later records, even if they have run before. It fails with GROUP_NOT_EMPTY if the queue has
+        workers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1452,8 +1456,8 @@ class QueuesServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RedriveQueue(self, request, context):
-        """Sends dead letters back, by appending their records to the original topics again. Each call
-        sends a few hundred, so call it until the response has no `ends`. It is safe to repeat a call.
+        """Redrives dead letters, by appending their records to the original topics again. Each call
+        sends a few hundred, so call it until the response has no `ends`. It is safe to retry a call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1624,8 +1628,8 @@ class SchemasServicer:
 
     def GetSchema(self, request, context):
         """Returns a schema by its id, by its GUID, or by its subject and version. Any node serves it. The
-        node answers at once for an id or a GUID that it knows. Otherwise it first catches up with the
-        leader.
+        node answers immediately for an id or a GUID that it knows. Otherwise it first catches up with
+        the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
