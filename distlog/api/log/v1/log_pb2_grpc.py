@@ -1369,8 +1369,8 @@ class QueuesServicer:
         """Opens the stream of one worker. The first request joins the queue. Each request can ask for
         jobs, report outcomes and renew locks. The responses carry jobs and confirmations.
 
-        By default, a queue that this call creates also delivers the records of aborted transactions.
-        JoinQueue.configs has the setting that prevents this.
+        By default, a queue that this call creates begins at the earliest record, and skips the records
+        of aborted transactions. JoinQueue.configs can change both.
 
         If the stream breaks, the worker keeps its locks for 3 s. To continue, open a new stream with
         the same member id, list your jobs in `held`, and resend the unconfirmed outcomes. The node
