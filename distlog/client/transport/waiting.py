@@ -63,9 +63,11 @@ class Waiting:
                 "calls wait for a login: check the token and its issuer problem=%s", error.problem
             )
         elif isinstance(error, NoLeader) and not isinstance(error, ShardUnavailable):
+            # Nodes raise NoLeader for other waits too, such as for a key index.
             logger.warning(
-                "calls wait for a leader, which needs a majority of the nodes: start those that "
-                "are down, or check `distlog cluster status` problem=%s%s",
+                "calls wait until the cluster can serve them: if `distlog cluster status` shows no "
+                "leader, start the nodes that are down, because a leader needs a majority "
+                "problem=%s%s",
                 error.problem,
                 self._hint,
             )

@@ -48,7 +48,15 @@ async def test_wait_for_majority_is_logged_once(caplog: pytest.LogCaptureFixture
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert {type(error) for error in errors} == {NoLeader}
         (said,) = caplog.messages
-        assert said.startswith("calls wait for a leader, which needs a majority of the nodes")
+        assert "start the nodes that are down, because a leader needs a majority" in said
+
+
+async def test_wait_for_key_index_claims_no_outage(caplog: pytest.LogCaptureFixture) -> None:
+    problem = "the key index of orders still lacks 7 records"
+    waiting.Waiting().failed(NoLeader(problem, 0), 0.0)
+    (said,) = caplog.messages
+    assert said.startswith("calls wait until the cluster can serve them: if ")
+    assert said.endswith(f"problem={problem}")
 
 
 @pytest.mark.parametrize("error", [TokenKeyMissing("why", 1), LoginExpired("why")])
@@ -85,7 +93,7 @@ async def test_embedded_log_ignores_only_timeouts(
         pauses.next_pause_s(OutcomeUnknown("the node did not answer in time"))
         assert "calls fail" not in caplog.text
         pauses.next_pause_s(NoLeader("it is starting", 0))
-        assert "calls wait for a leader" in caplog.text
+        assert "calls wait until the cluster can serve them" in caplog.text
 
 
 @pytest.mark.parametrize("error", [Overloaded("calls", 10), StorageFull("data")])
