@@ -1,4 +1,7 @@
-"""Copies a backup's segments to a new cluster's disk and object store, and checks every byte."""
+"""Copies a backup's segments to a new cluster's disk and object store, and checks every byte.
+
+The cluster gets its own copy of the tiered history, so that no prune can take records from it.
+"""
 
 import contextlib
 from collections.abc import Collection

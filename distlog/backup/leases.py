@@ -4,7 +4,8 @@ A prune and a backup each write a lease, and then look for a lease of the other 
 write to every later listing, so at least one of the two commands finds the other, and gives way.
 Backups may run beside each other.  The lease of a killed command expires.
 
-A restore writes a backup's lease, and never gives way.
+A restore writes a backup's lease, and never gives way: the lease of a killed prune must not delay
+it after a disaster.  Leases need no conditional writes of the store.
 """
 
 import contextlib

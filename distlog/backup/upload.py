@@ -330,6 +330,7 @@ class Upload:
 
         # A segment is skipped if its object has the right size, and was checked by this upload or
         # by the previous backup.
+        # A killed backup has no manifest, so its objects never count as checked.
         read_back = self._checked.setdefault(shard.head.cluster_id, set())
         checked = {segment_key(cluster_id, each) for each in read_back | saved}
         keys = [segment_key(cluster_id, each) for each in segments]

@@ -102,7 +102,10 @@ class MarkedSocket:
             os.close(copy)
 
     def disown(self) -> None:
-        """Replace this process's copy of the socket, without ending the connection."""
+        """Replace this process's copy of the socket, without ending the connection.
+
+        A forked child does this, or the nodes would not notice the death of its parent.
+        """
         if not self._is_known():
             self._search()
         if self._is_known():

@@ -247,7 +247,11 @@ class FailureLog:
 
 
 class ConnectionLog:
-    """Finds new connections in librdkafka's debug log.  No other interface tells them in time."""
+    """Finds new connections in librdkafka's debug log.  No other interface tells them in time.
+
+    Statistics arrive after the records, `error_cb` omits disconnections, and Python cannot set
+    interceptors.
+    """
 
     def __init__(self, failures: FailureLog, on_connection: Callable[[], None]) -> None:
         self._failures = failures

@@ -2,6 +2,8 @@
 
 The target decides whether it may move a queue (cluster/queues/mirrored.py).  A queue that it or the
 source refuses for good causes only a warning.  share_groups.py decides whether it would skip jobs.
+
+A refusal does not stop the mirror, so that credentials without permissions on queues keep working.
 """
 
 from __future__ import annotations

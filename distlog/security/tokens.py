@@ -155,6 +155,8 @@ class Tokens:
             return
         # Clients give up after a refusal.
         # So refuse only if the last fetch began after the token was made.
+        # Forged key ids can use up the one fetch of a minute, and must not stop the clients that
+        # have a new key.
         made_by_ms: float = asked_at_ms
         if issued_s is not None:
             made_by_ms = min(made_by_ms, 1000 * (issued_s + CLOCK_SKEW_MAX_S))

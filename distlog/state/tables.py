@@ -336,6 +336,7 @@ def _remove_members(state: State, _salt: int) -> None:
 
 def _fence_transactional_ids(state: State, _salt: int) -> None:
     if state.shards.is_controller:
+        # Each id gets the epoch above the highest.  One lost commit could reach the next epoch.
         state.transactions.fence_all()
 
 

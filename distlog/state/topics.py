@@ -104,7 +104,8 @@ class Partition:
     name: TopicPartition
     # A copy of the partition's row in the ownership table.
     ownership: Ownership
-    # Names the log's directory, and its objects in a store.
+    # Names the log's directory, and its objects in a store.  With an id of its own, a deleted log
+    # can lose its files late, even after its partition has returned to this shard.
     log_id: int
     log: Log
     # The cached image for checkpoints; None if the partition has changed since the last capture.

@@ -70,6 +70,8 @@ FORMAT = 1
 SPLIT_FORMAT = 2
 FORMAT_TEXT = b"1\n"
 SPLIT_FORMAT_TEXT = b"2\n"
+# Marks the directory of a restore.  A restore cannot rename a temporary directory instead, because
+# its target is often a mount point.
 UNFINISHED = b"unfinished\n"
 IDENTITY_NAME = "node.json"
 GROUPS_NAME = "groups"

@@ -167,6 +167,8 @@ class Runs:
 
     async def _read(self, name: str, app: str) -> StoredEntry:
         table = await self._load()
+        # The first app that uses a name keeps the plain keys, so that its existing claims stay
+        # valid.
         owner_key = f"owner {name}".encode()
         try:
             # Read first, so that a write after the lookups fails the transaction.

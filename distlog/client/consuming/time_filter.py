@@ -1,6 +1,8 @@
 """Keeps the records of a range of times, and knows where a consumer can continue behind it.
 
 Producers choose the times, so a record of the range may lie behind one that is too new for it.
+
+A reader without an end time filters nothing, or it would lose the late records.
 """
 
 from collections.abc import Iterator, Mapping

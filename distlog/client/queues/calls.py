@@ -271,6 +271,7 @@ class WorkMessages:
                 member_id=self._member_id,
                 topics=settings.topics,
                 configs=configs,
+                # The defaults are sent too, because an older leader has other ones.
                 default_configs=sorted(configs.keys() - settings.chosen_configs),
                 is_rejoin=stream.has_joined,
                 held=_ids(stream.held),

@@ -1,4 +1,8 @@
-"""Compares the archived segments with a listing of the object store, to find lost history."""
+"""Compares the archived segments with a listing of the object store, to find lost history.
+
+The sweep cannot do this, because it waits a whole interval after an election, and a loss would
+vanish from `distlog doctor` meanwhile.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -26,7 +26,7 @@ from distlog.cluster.discovery.view import DiscoveryBase, NodeDescription
 logger = logging.getLogger("distlog.discovery")
 
 # Sends a message to a connected peer.  The last argument says whether the message is urgent.
-# Any other message may wait a second or two for other traffic.
+# Any other message may wait a second or two for other traffic, so that idle nodes wake up less.
 Send = Callable[[str, bytes, bool], object]
 
 

@@ -86,6 +86,7 @@ class KeyPlacement:
         if others and is_kafka:
             raise self._logged_refusal(topic)
         if not topic.settings.configs.has_key_index:
+            # A tombstone decides nothing, so that a deletion in the console stops no producer.
             if keys.partitions and keys.has_values and not (others or is_kafka):
                 self._decide(topic)
         elif others:

@@ -39,6 +39,7 @@ CUTOVER_PHASE_MAX_S = 10.0
 JOB_WAIT_S = 30.0
 # After a failed cutover, clients work undisturbed for this long.
 CUTOVER_RETRY_DELAY_S = 10.0
+# A failed cutover keeps the copy, because an election must not cost hours of copying.
 FAILURE_COUNT_MAX = 3
 STUCK_S = 60.0
 # The new leader epoch allows for this many elections on the source after its last report.

@@ -32,6 +32,7 @@ SUSPECT_LOST_COUNT = 2
 # After this many lost locks, a record without attempts left is on trial.
 TRIAL_LOST_COUNT = 3
 # A member that has got no record for this long is *quiet*, even if long jobs still run.
+# Without this limit, ten long jobs could stop a queue after two deployments.
 ALONE_S = 4.0
 # A member drains for suspects, and takes suspects, only during the first seconds of each cycle: its
 # *turn*.  So suspects hold up the member's other work for at most TURN_S + ALONE_S at a time.

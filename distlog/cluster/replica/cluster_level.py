@@ -56,6 +56,8 @@ class ClusterLevel:
             self._proposed = level
             self._proposed_term = raft.term
             # Like a new leader's no-op, the entry needs no room and does not advance the time.
+            # It must not wait: a command that overtook it would run at level 1, and be lost at the
+            # next start.
             payload = encode_entry([RaiseLevel(level)], self._state.now_ms)
             raft.propose(payload, lambda _result, _failure: None)
 

@@ -33,7 +33,7 @@ LAG_FACTOR = 4
 # together do not resume at the same instant.
 HANDOVER_TIMEOUT_S = 2.0
 # Each slow job multiplies the remembered duration of earlier jobs by this factor.
-# A quick job clears that duration.
+# Only a quick job clears that duration, so nodes with equally slow disks do not take turns.
 DECAY = 0.8
 
 

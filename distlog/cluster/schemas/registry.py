@@ -94,6 +94,7 @@ class _Candidate(NamedTuple):
 
     @property
     def source_digest(self) -> bytes:
+        """Finds a known text without the child, even if an upgrade has changed fingerprints."""
         return self.digest("source", self.source.text)
 
 

@@ -19,6 +19,7 @@ SILENCE_S = 10.0
 # log on the controller.  The shard then counts as in sync for this long.
 IN_SYNC_S = 2 * POLL_WAIT_S
 # A change of the metadata also waits for the shards that it does not concern, at most this long.
+# So a dead shard does not hold up a new topic elsewhere.
 PROPAGATION_WAIT_S = 1.0
 
 

@@ -3,6 +3,8 @@
 Members dial a missing member until it is removed, so the empty node only has to listen.  It learns
 nothing if the other members are down, or cannot reach it.  Nobody dials a removed member, but its
 directory shows that `distlog cluster rejoin` has prepared it.
+
+A node with data never listens in this way, because old nodes also dial a restored one.
 """
 
 import asyncio

@@ -20,4 +20,5 @@ class MirrorMark(IntEnum):
     # Only the mirror has moved the group, so the mirror may lower its offsets too.
     FOLLOWS = 1
     # The group has left its source, and works here.
+    # Without this value, `--promote` would refuse each group that has moved early.
     MOVED = 2

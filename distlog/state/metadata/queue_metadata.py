@@ -31,6 +31,7 @@ def queue_key(name: str) -> str:
     """Return the key of a queue's settings and topics.
 
     Clients wait for this key only while the queue is ordered, and when its pause changes.
+    Without that wait, a job that is written right after the answer could overtake an earlier one.
     """
     return f"queue {name}"
 

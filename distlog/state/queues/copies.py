@@ -14,4 +14,5 @@ QUEUE_PREFIX = "\x1fqueue:"
 OWN_DATA = "distlog:queue"
 # A queue has this setting from its first copy until its first worker.  Clients can neither list nor
 # set it.
+# Members are not replicated, so nothing else tells a new leader that the queue has had workers.
 FOLLOWS_MIRROR = "distlog.follows.mirror"

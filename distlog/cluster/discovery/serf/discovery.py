@@ -188,6 +188,7 @@ class SerfDiscovery(DiscoveryBase):
             if self._agent.is_own:
                 await client.leave()
             else:
+                # `leave` would end an agent that somebody else runs.
                 await client.set_tags(tags_of(self._own))
 
     # --- The view --------------------------------------------------------------------------------
