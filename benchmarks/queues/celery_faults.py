@@ -100,7 +100,7 @@ class Redis:
         self._start()
 
     def held_back(self) -> str:
-        """Return the messages that come again after the visibility timeout, an hour."""
+        """Return the messages that are redelivered after the visibility timeout, an hour."""
         with import_module("redis").Redis(HOST, self._port) as client:
             return str(client.hvals("unacked"))
 

@@ -42,7 +42,7 @@ ADVICE = {
         "with `reverse_priorities` low ones, as on Redis"
     ),
     "priority_steps": f"give at most {STEP_COUNT_MAX} whole numbers from 0 to 255",
-    "cert_reqs": "the nodes are always verified; name their authority in `ca_certs`",
+    "cert_reqs": "the nodes are always verified; specify their CA in `ca_certs`",
     "auto_delete": "the queue's topics stay until you delete them",
     "x-expires": "the queue's topics stay until you delete them",
     "x-message-ttl": "use a task's `expires` instead",

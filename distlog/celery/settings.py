@@ -176,7 +176,7 @@ def _authorities_file() -> str:
     for path in paths.cafile, os.path.join(paths.capath or os.devnull, "ca-certificates.crt"):
         if path and os.path.isfile(path):
             return path
-    problem = "this machine has no file of authorities: install one, or set `ca_certs`"
+    problem = "this machine has no CA bundle: install one, or set `ca_certs`"
     raise InvalidRequest("broker_use_ssl", problem)
 
 

@@ -84,10 +84,12 @@ COMMANDS = (
         "list, describe and abort the open transactions of Kafka producers",
     ),
     Command("schema", "distlog.cli.admin.schema", "list, register, check and import schemas"),
-    Command("acl", "distlog.cli.admin.acl", "add, remove and list rules: who may do what"),
+    Command("acl", "distlog.cli.admin.acl", "add, remove and list ACL rules: who may do what"),
     Command("user", "distlog.cli.admin.user", "add, remove and list users with passwords"),
     Command("quota", "distlog.cli.admin.quota", "limit what clients use, and show who uses what"),
-    Command("whoami", "distlog.cli.admin.whoami", "show your subject, groups, rules and quotas"),
+    Command(
+        "whoami", "distlog.cli.admin.whoami", "show your principal, groups, ACL rules and quotas"
+    ),
     Command("certs", "distlog.cli.admin.certs", "make certificates for testing"),
     Command(
         "bench", "distlog.cli.bench.command", "measure the throughput and the latency of a cluster"

@@ -102,7 +102,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the codec of the copies (default %(default)s, which every client reads)",
     )
     parser.add_argument(
-        "--source-config", metavar="FILE", help="librdkafka's properties for TLS and the login"
+        "--source-config", metavar="FILE", help="librdkafka's properties for TLS and authentication"
     )
     parser.add_argument(
         "--source-token-command",
@@ -133,7 +133,9 @@ def run(namespace: argparse.Namespace) -> int:
     if not namespace.source:
         raise ConfigurationInvalid("SOURCE", "is required, except with --failover")
     if namespace.source_login_file and not namespace.schema_registry:
-        problem = "needs --schema-registry; the login for the brokers belongs in --source-config"
+        problem = (
+            "needs --schema-registry; the credentials for the brokers belong in --source-config"
+        )
         raise ConfigurationInvalid("--source-login-file", problem)
     if find_spec("confluent_kafka") is None:
         remedy = "pip install 'confluent-kafka>=2.12.1,<2.18'"
@@ -202,7 +204,7 @@ async def _with_source(
             while True:
                 async with progress(mirror.status):
                     renewed = await mirror.run_until(opener.open_renewed(kafka, report))
-                report.say("the TLS files of the source have changed: going on with the new ones")
+                report.say("the TLS files of the source have changed: continuing with the new ones")
                 await kafka.close()
                 kafka = renewed
                 mirror = new_mirror()

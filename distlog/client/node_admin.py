@@ -112,7 +112,7 @@ class NodeMethods(AdminCalls):
         return await membership_of_node(await self._routing.node_meant_by(address))
 
     async def leave(self, address: str) -> str:
-        """Make the node at `address` leave the cluster for good.
+        """Make the node at `address` leave the cluster permanently.
 
         The node then stops.
 

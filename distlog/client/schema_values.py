@@ -239,7 +239,7 @@ def framed_of(record: Encoded, key: bool) -> Framed | None:
         return None
     framed = unframe(data, headers, key=key)
     if framed is None:
-        problem = "it names no schema: it does not begin with a zero and an id"
+        problem = "it refers to no schema: it does not begin with a zero and an id"
         raise SchemaMismatch("key" if key else "value", problem)
     return framed
 

@@ -171,6 +171,6 @@ def _still_runs(address: str, group: log_pb2.GetServersResponse) -> InvalidReque
     names = (f"{each.id} at {address}" for each in group.servers if each.rpc_addr == address)
     problem = (
         f"the old group of shard {group.shard} runs on {next(names, address)}, and may still "
-        "acknowledge records: stop its nodes first, or mend its network and keep it"
+        "acknowledge records: stop its nodes first, or repair its network and keep it"
     )
     return InvalidRequest("shard", problem)

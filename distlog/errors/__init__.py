@@ -64,18 +64,18 @@ class RecordTooLarge(DistlogError):
 class NotAuthorized(DistlogError):
     """The policy does not allow this request.
 
-    Nothing was read or written. Ask an administrator of the cluster for a rule.
+    Nothing was read or written. Ask an administrator of the cluster for an ACL rule.
 
     Attributes:
-        subject: The caller's name, or "anonymous".
+        subject: The caller's principal, or "anonymous".
         action: The refused action.
         resource: The name of a topic, group:NAME for a consumer group, or transaction:ID for a
             transactional id.  * stands for all of them, and for the cluster itself.
         request_id: The id of the request in the audit log.
         groups: The first few groups in the caller's token, each in quotes.  None without a token.
-        denial: The rule that denies the request.  None if the request only lacks a permission.
+        denial: The ACL rule that denies the request.  None if only a permission is missing.
         cause: "policy_file_missing" if the node refuses everybody but its administrators, because
-            it lacks its cluster's policy file.  Otherwise None.
+            it does not have its cluster's policy file.  Otherwise None.
     """
 
     reason = "NOT_AUTHORIZED"
@@ -95,13 +95,13 @@ class NotAuthorized(DistlogError):
         if self.cause == _POLICY_FILE_MISSING:
             return (
                 f"{self.subject!r} may not {self.action} {self.resource!r} at this node, because "
-                "it lacks the policy file that protects its cluster: restart it with --acl-policy "
-                f"(docs/operate/permissions.md#a-policy-file; request {self.request_id} in "
-                "the audit log)"
+                "it does not have the policy file that protects its cluster: restart it with "
+                "--acl-policy (docs/operate/permissions.md#a-policy-file; request "
+                f"{self.request_id} in the audit log)"
             )
         if self.denial is not None:
             return (
-                f"{self.subject!r} may not {self.action} {self.resource!r}: the rule "
+                f"{self.subject!r} may not {self.action} {self.resource!r}: the ACL rule "
                 f"`{self.denial}` denies it (request {self.request_id} in the audit log)"
             )
         text = super().__str__()
@@ -132,7 +132,7 @@ class PortReadOnly(DistlogError):
 
 @dataclass(eq=False)
 class NotAuthenticated(DistlogError):
-    """The login failed.
+    """Authentication failed.
 
     Nothing was read or written. Correct the name or the password, or get a valid token.
 
@@ -141,20 +141,20 @@ class NotAuthenticated(DistlogError):
     """
 
     reason = "NOT_AUTHENTICATED"
-    text = "login refused: {problem}"
+    text = "authentication failed: {problem}"
     problem: str
 
 
 @dataclass(eq=False)
 class LoginExpired(NotAuthenticated):
-    """The login has ended during the call.
+    """The credentials became invalid during the call.
 
     The token has expired, the issuer has withdrawn its key, or the user's password was set again.
-    Nothing more was read or written. Repeat the call with a new login, as the client does.
+    Nothing more was read or written. Authenticate again and retry the call, as the client does.
     """
 
     reason = "LOGIN_EXPIRED"
-    text = "the login has ended: {problem}"
+    text = "the credentials are no longer valid: {problem}"
 
 
 # --- Choose another offset ------------------------------------------------------------------------
@@ -322,7 +322,7 @@ class NotLeader(DistlogError):
 class NoLeader(DistlogError):
     """The cluster has no leader now.
 
-    Nothing was written. Repeat the request after the delay (seconds).
+    Nothing was written. Retry the request after the delay (seconds).
 
     Attributes:
         problem: What is wrong, in words.
@@ -347,7 +347,7 @@ class NoLeader(DistlogError):
 class ShardUnavailable(NoLeader):
     """The request needs a shard that does not answer.
 
-    Nothing was written. Repeat the request after the delay (seconds).
+    Nothing was written. Retry the request after the delay (seconds).
 
     Attributes:
         shard: The number of the shard.
@@ -360,9 +360,9 @@ class ShardUnavailable(NoLeader):
 
 @dataclass(eq=False)
 class TokenKeyMissing(NoLeader):
-    """The node cannot check the token yet, because it lacks the issuer's key.
+    """The node cannot check the token yet, because it does not have the issuer's key.
 
-    Nothing was read or written. Repeat the request.
+    Nothing was read or written. Retry the request.
     """
 
     reason = "TOKEN_KEY_MISSING"
@@ -376,7 +376,7 @@ class TokenKeyMissing(NoLeader):
 class LeadershipNotTransferred(DistlogError):
     """Leadership was not transferred: the node still leads, or an election decides.
 
-    Look at the cluster, then repeat the request.
+    Look at the cluster, then retry the request.
 
     Attributes:
         problem: What is wrong, in words.
@@ -402,9 +402,9 @@ class ShuttingDown(DistlogError):
 
 @dataclass(eq=False)
 class NotRelayed(DistlogError):
-    """The node could not relay the call to the node that its header `distlog-route` names.
+    """The node could not relay the call to the node that its header `distlog-route` specifies.
 
-    Nothing was read or written. Repeat the call on a new connection, or at another node.
+    Nothing was read or written. Retry the call on a new connection, or at another node.
 
     Attributes:
         problem: What is wrong, in words.
@@ -417,7 +417,7 @@ class NotRelayed(DistlogError):
 
 @dataclass(eq=False)
 class Overloaded(DistlogError):
-    """A queue is full. Nothing was written. Slow down and repeat the request.
+    """A queue is full. Nothing was written. Slow down and retry the request.
 
     Attributes:
         queue: The queue, in words.
@@ -434,10 +434,10 @@ class Overloaded(DistlogError):
 class QuotaExceeded(DistlogError):
     """The client has used up a quota, and its call cannot wait that long.
 
-    Nothing was written. Repeat the request after `retry_delay_s`.
+    Nothing was written. Retry the request after `retry_delay_s`.
 
     Attributes:
-        subject: The caller's name.
+        subject: The caller's principal.
         client_id: The name that the client gave itself.
         quota: The limit that is used up.
         retry_delay_s: The seconds to wait before the next attempt.
@@ -458,7 +458,7 @@ class QuotaExceeded(DistlogError):
 class TooManyDelayedJobs(DistlogError):
     """A queue of the topic is at its limit of delayed jobs.
 
-    Nothing was written. Repeat the request when some of these jobs are finished.
+    Nothing was written. Retry the request when some of these jobs are finished.
 
     Attributes:
         topic: The name of the topic.
@@ -477,7 +477,7 @@ class TooManyDelayedJobs(DistlogError):
 class StorageFull(DistlogError):
     """The disk of the leader is full, or the disks of a majority are. Nothing was written.
 
-    Free space, or delete or trim topics; the cluster then continues by itself. The cause is
+    Free space, or delete or trim topics; the cluster then continues automatically. The cause is
     `bytes`, `inodes`, `quota`, `journal` or `descriptors`.
 
     Attributes:
@@ -495,7 +495,7 @@ class StorageFull(DistlogError):
         shortage = _shortage_of(self.cause)
         remedies = f"{shortage.remedy}, or {self.advice}" if self.advice else shortage.remedy
         problem = f"no {shortage.resource} left for {self.path}"
-        return f"{problem}: {remedies}; a running node then continues by itself"
+        return f"{problem}: {remedies}; a running node then continues automatically"
 
 
 @dataclass(eq=False)
@@ -521,7 +521,8 @@ class ObjectStoreFailed(DistlogError):
 class DescriptorsExhausted(DistlogError):
     """The node has reached its limit of open files.
 
-    Nothing was written. Raise the limit or close connections; the node then continues by itself.
+    Nothing was written. Raise the limit or close connections; the node then continues
+    automatically.
 
     Attributes:
         path: The file or directory.
@@ -531,16 +532,16 @@ class DescriptorsExhausted(DistlogError):
     text = (
         "no file descriptor left to open {path}: raise the limit of open files of this node "
         "(prlimit --nofile while it runs; ulimit -n or LimitNOFILE permanently), or close "
-        "connections to it; the node then continues by itself"
+        "connections to it; the node then continues automatically"
     )
     path: str
 
 
 @dataclass(eq=False)
 class UpgradeNeeded(DistlogError):
-    """A member runs a version that lacks this feature, or that is too old for this client.
+    """A member runs a version that does not have this feature, or that is too old for this client.
 
-    Nothing was written. Upgrade or start the members that the error names.
+    Nothing was written. Upgrade or start the members that the error lists.
 
     Attributes:
         feature: The feature, in words.
@@ -565,7 +566,7 @@ class UpgradeNeeded(DistlogError):
 class OutcomeUnknown(DistlogError):
     """The record may or may not have been written.
 
-    Repeat it with the same producer and sequence, or read the log to find out.
+    Retry it with the same producer and sequence, or read the log to find out.
 
     Attributes:
         cause: Why the outcome is unknown.
@@ -589,7 +590,7 @@ class OutcomeUnknown(DistlogError):
 
 @dataclass(eq=False)
 class OutOfSequence(DistlogError):
-    """The producer skipped a sequence, or repeated one that is too old to remember.
+    """The producer skipped a sequence, or retried one that is too old to remember.
 
     This request wrote nothing. If `actual` is above `expected`, send the missing writes first. If
     it is below, an earlier request has stored that sequence: continue at `expected`, and do not
@@ -615,8 +616,8 @@ class OutOfSequence(DistlogError):
             return super().__str__()
         return (
             f"producer {self.producer_id} has stored sequence {self.actual} already: continue at "
-            f"{self.expected}. A node recognises a repeat only among a producer's last 16 writes "
-            "to a partition (5 for Kafka's clients), so leave no more than that unanswered"
+            f"{self.expected}. A node recognises a duplicate only among a producer's last 16 "
+            "writes to a partition (5 for Kafka's clients), so leave no more than that unanswered"
         )
 
 
@@ -898,7 +899,7 @@ class PartitionNotAssigned(DistlogError):
 class GroupRebalancing(DistlogError):
     """The consumer group is assigning its partitions.
 
-    Nothing was committed. Repeat the request when it has finished.
+    Nothing was committed. Retry the request when it has finished.
 
     Attributes:
         group: The name of the group.
@@ -922,7 +923,7 @@ class JobLockUnknown(DistlogError):
     reason = "JOB_LOCK_UNKNOWN"
     text = (
         "the lock {receipt} has expired or was settled, or the leader has changed: drop this "
-        "receipt, and send any others again; an unfinished job will be delivered again. Renew the "
+        "receipt, and send any others again; an unfinished job will be redelivered. Renew the "
         "locks of long jobs"
     )
     receipt: str
@@ -965,7 +966,7 @@ class TransactionStateInvalid(DistlogError):
 class OffsetsPending(DistlogError):
     """An open Kafka transaction may still change the group's offsets.
 
-    Ask again; a group consumer does so by itself.
+    Ask again; a group consumer does so automatically.
 
     Attributes:
         group: The name of the group.
@@ -1106,7 +1107,7 @@ class MemberNotAdded(DistlogError):
 class MembershipChangeUnderWay(DistlogError):
     """Another change of the members is not committed yet, and only one is possible at a time.
 
-    Nothing was changed. Repeat the request.
+    Nothing was changed. Retry the request.
 
     Attributes:
         retry_delay_s: The seconds to wait before the next attempt.
@@ -1163,20 +1164,20 @@ class CorruptBatch(DistlogError):
 
 @dataclass(eq=False)
 class CorruptIndex(DistlogError):
-    """A row of an index names the wrong offset.
+    """A row of an index has the wrong offset.
 
     Stop the node, remove the index file and start the node, which writes it again.
 
     Attributes:
         path: The file or directory.
-        offset: The offset that the row should name.
-        found: The offset that it names.
+        offset: The offset that the row should have.
+        found: The offset that it has.
     """
 
     reason = "CORRUPT_INDEX"
     text = (
-        "{path}: the row of offset {offset} names {found}: stop the node, remove this file "
-        "and start the node, which writes it again"
+        "{path}: the row of offset {offset} has the offset {found}: stop the node, remove this "
+        "file and start the node, which writes it again"
     )
     path: str
     offset: int
@@ -1199,7 +1200,7 @@ class CorruptJournal(DistlogError):
     text = (
         "{path}: corrupt at byte {position} ({problem}). This node may have promised what "
         "it lost, so it does not start; its files are kept. Run `distlog cluster rejoin` on its "
-        "data directory: the node comes back as a new member and copies what it lacks. If no "
+        "data directory: the node comes back as a new member and copies what it is missing. If no "
         "other node has the records, use `distlog recover` instead: `distlog verify` prints the "
         "command"
     )
@@ -1223,7 +1224,7 @@ class CorruptCheckpoint(DistlogError):
     text = (
         "{path}: {problem}. This node cannot tell what it had applied, so it does not start; "
         "its files are kept. Run `distlog cluster rejoin` on its data directory: the node comes "
-        "back as a new member and copies what it lacks. If no other node has the records, run "
+        "back as a new member and copies what it is missing. If no other node has the records, run "
         "`distlog verify` instead"
     )
     path: str
@@ -1332,7 +1333,7 @@ class UnrecognizedError(DistlogError):
 class Unreachable(DistlogError):
     """No node answered, and this call has written nothing.
 
-    Check that the nodes run, and that the address is right.
+    Check that the nodes run, and that the address is correct.
 
     Attributes:
         addresses: The addresses that the client tried.
@@ -1390,7 +1391,7 @@ class SchemaMismatch(DistlogError):
 class JobLockLost(DistlogError):
     """The worker no longer had the lock of the job, so its outcome did not count.
 
-    The job exceeded its time limit, or the worker lost its connection. The queue delivers it again,
+    The job exceeded its time limit, or the worker lost its connection. The queue redelivers it,
     unless it is finished.
 
     Attributes:
@@ -1402,7 +1403,7 @@ class JobLockLost(DistlogError):
     reason = "JOB_LOCK_LOST"
     text = (
         "this worker no longer has the job at offset {offset} of {topic!r}, partition "
-        "{partition}, and the queue delivers it again unless it is finished: go on with the "
+        "{partition}, and the queue redelivers it unless it is finished: continue with the "
         "next job, and raise time_limit_s or lock_s if this happens often"
     )
     topic: str

@@ -70,7 +70,7 @@ CONNECTED = re.compile(r":\d+/\d+: Broker changed state \w+ -> UP$")
 ADVERTISED = re.compile(r"(?:\w+://)?(\S+)/\d+: ")
 NO_ANSWER = f"no answer in time: check the host, port and firewall, or raise {SETUP_TIMEOUT_KEY}"
 NOT_KAFKA = "the port does not speak Kafka's protocol: give a Kafka port, usually 9092"
-LOGIN_REFUSED = "the login was refused"
+LOGIN_REFUSED = "authentication failed"
 TLS_MISSING = f"the port requires TLS: set security.protocol to SSL or SASL_SSL in {CONFIG_FLAG}"
 # Patterns in librdkafka's log, and what they mean before the first answer.  A host may fail
 # differently at each of its addresses, so the later stages of a connection come first.
@@ -80,11 +80,12 @@ DIAGNOSES = {
     ),
     r"supported mechanisms: (\w\S*)": r"the port offers only \1: set sasl.mechanism to one of them",
     r"mechanism handshake failed": (
-        "the port takes no SASL login: give another port, or set security.protocol without SASL"
+        "the port does not accept SASL authentication: give another port, or set security.protocol "
+        "without SASL"
     ),
     r"Disconnected.* state UP": (
-        "the port requires a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, and "
-        f"sasl.mechanism, sasl.username and sasl.password in {CONFIG_FLAG}"
+        "the port requires authentication: set security.protocol to SASL_SSL or SASL_PLAINTEXT, "
+        f"and sasl.mechanism, sasl.username and sasl.password in {CONFIG_FLAG}"
     ),
     r"certificate verify failed": (
         "its certificate is untrusted, expired or for another host: set ssl.ca.location to its "
@@ -271,7 +272,9 @@ def _bootstrap_servers(text: str) -> str:
         match = ADDRESS.fullmatch(entry)
         if not match or (match[2] and not 0 < int(match[2]) <= PORT_MAX):
             # Do not quote the text: it may be a URL with a password.
-            problem = f"must be HOST:PORT, or several with commas; a login belongs in {CONFIG_FLAG}"
+            problem = (
+                f"must be HOST:PORT, or several with commas; credentials belong in {CONFIG_FLAG}"
+            )
             raise ConfigurationInvalid("SOURCE", problem)
         addresses.append(match[1])
     return ",".join(addresses)
@@ -352,7 +355,7 @@ def _keystore_problem(text: str, properties: Mapping[str, str]) -> str:
     if "unsupported" in text:
         return (
             f"the PKCS#12 file in {key} has an old cipher, such as RC2: run `openssl pkcs12 "
-            "-legacy -in FILE -nodes -out login.pem`, and name login.pem instead"
+            "-legacy -in FILE -nodes -out login.pem`, and specify login.pem instead"
         )
     return (
         f"{key} must name a PKCS#12 file: convert a JKS file with `keytool -importkeystore "

@@ -26,8 +26,8 @@ Positions = Mapping[TopicPartition, GroupPosition]
 # The target is asked this often about a group that stands still, whose offsets may have expired.
 RECHECK_INTERVAL_S = 60.0
 NO_GROUPS = (
-    "the source shows no group, and it hides those that the login may not describe: give the login "
-    "Describe on the groups, or pass --groups '' if there are none"
+    "the source shows no group, and it hides those that the mirror's principal may not describe: "
+    "give that principal Describe on the groups, or pass --groups '' if there are none"
 )
 
 
@@ -87,7 +87,7 @@ class GroupCopier:
             except GroupNotEmpty:
                 found.failures.append(
                     f"group {name!r} has members here, but is further at the source, so it can "
-                    "repeat records: stop its members on one side"
+                    "process records twice: stop its members on one side"
                 )
             except DistlogError as error:
                 remedy = "--groups can leave it out"

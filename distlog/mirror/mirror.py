@@ -87,7 +87,9 @@ class Mirror:
         """Refuse a source that is the target.  Our remedies would advise deleting its topics."""
         source_id = (await self.source.topics(MirrorOptions(topics=MATCHES_NO_NAME))).cluster_id
         if source_id == routing_of(self.client).book.cluster_ids.get(CONTROLLER):
-            problem = "names the same cluster as SOURCE: give the nodes that are to get the copy"
+            problem = (
+                "refers to the same cluster as SOURCE: give the nodes that are to get the copy"
+            )
             raise ConfigurationInvalid("--server", problem)
 
     async def run(self) -> None:

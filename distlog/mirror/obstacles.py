@@ -22,15 +22,19 @@ COPY_AGAIN = (
     "source has lost records that you need"
 )
 LEAVE_OUT = "trim the source beyond that record, or leave the topic out with --topics; then restart"
-NO_TOPICS = "the source shows no selected topic: check --topics, and the rights of its login"
+NO_TOPICS = (
+    "the source shows no selected topic: check --topics, and the permissions of the mirror's "
+    "principal"
+)
 # After a failover this topic has the only copy of the new records, so never advise its deletion.
 NO_MIRROR = (
     "it exists here, and is no mirror, so programs may be writing to it: after a failover, stop "
     "this command; otherwise leave the topic out with --topics"
 )
 NOT_SHOWN = (
-    "the source no longer shows it: check the login's rights, delete the topic here, or keep it "
-    "with --failover --topics NAME if it was deleted by mistake: this may be the only copy"
+    "the source no longer shows it: check the permissions of the mirror's principal, delete the "
+    "topic here, or keep it with --failover --topics NAME if it was deleted by mistake: this may "
+    "be the only copy"
 )
 
 

@@ -35,8 +35,8 @@ from distlog.state.settings import TopicDefaults
 from distlog.state.shards.placement_text import parse_placement
 
 NO_QUEUES = (
-    "the source has dead-letter topics, but shows no queue: check that its login may describe the "
-    "queues"
+    "the source has dead-letter topics, but shows no queue: check that the mirror's principal may "
+    "describe the queues"
 )
 
 
@@ -56,7 +56,7 @@ async def preview(mirror: Mirror) -> list[str]:
     for name in obstacles.orphans(there, here.values(), options):
         problems[name] = obstacles.NOT_SHOWN
     for name in await mirror.source.unreadable([topic.name for topic in topics]):
-        problems[name] = "the source refuses access: give its login Read on the topic"
+        problems[name] = "the source refuses access: give the mirror's principal Read on the topic"
     for topic in topics:
         _describe(mirror, topic, readers.get(topic.name))
         if problem := await _topic_obstacle(mirror, topic, here.get(topic.name), facts):

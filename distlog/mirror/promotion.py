@@ -45,7 +45,7 @@ STALL_S = 30.0
 # The change of settings that promotes a topic.
 PROMOTION: dict[str, int | None] = {MIRROR_SOURCE: None, MIRROR_SYNCED: None}
 UNCOPIED_QUEUES = (
-    "a queue that was not copied repeats the jobs that its topics hold, but a share group skips "
+    "a queue that was not copied redelivers the jobs that its topics hold, but a share group skips "
     "them: give it share.auto.offset.reset=earliest before it starts here"
 )
 

@@ -121,7 +121,7 @@ def _translate(key: str, value: str, written: dict[str, str]) -> dict[str, str]:
         raise ValueError(f"has no known property{hint}")
     # Later errors name the key, so it must not run into a secret.
     if re.search(r"(password|passphrase|secret).", key):
-        raise ValueError("lacks the = after the property's name")
+        raise ValueError("is missing the = after the property's name")
     if JAVA_ONLY_KEY.fullmatch(key):
         return {}
     store_type = written.get(key.removesuffix(".location") + ".type", "")
@@ -139,8 +139,8 @@ def _translate(key: str, value: str, written: dict[str, str]) -> dict[str, str]:
             return {"ssl.ca.location": value}
         case "ssl.truststore.location":
             raise ValueError(
-                "names a Java truststore: run `keytool -list -rfc -keystore FILE > ca.pem`, and "
-                "replace the line with ssl.ca.location=ca.pem"
+                "specifies a Java truststore: run `keytool -list -rfc -keystore FILE > ca.pem`, "
+                "and replace the line with ssl.ca.location=ca.pem"
             )
     return {key: value}
 
@@ -161,8 +161,8 @@ def _jaas_login(value: str) -> dict[str, str]:
     options = {name: _unescape("".join(texts)) for name, *texts in found}
     if "username" not in options or "password" not in options:
         raise ValueError(
-            "has a Java login without a username and a password: for OAuth or MSK's IAM, remove "
-            "the sasl.* lines, and give --source-token-command"
+            "has a JAAS configuration without a username and a password: for OAuth or MSK's IAM, "
+            "remove the sasl.* lines, and give --source-token-command"
         )
     return {"sasl.username": options["username"], "sasl.password": options["password"]}
 

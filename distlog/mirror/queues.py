@@ -1,7 +1,8 @@
 """Copies the selected queues of another distlog: their settings, and their first unfinished jobs.
 
 The target decides whether it may move a queue (cluster/queues/mirrored.py).  A queue that it or the
-source refuses for good causes only a warning.  share_groups.py decides whether it would skip jobs.
+source permanently refuses causes only a warning.  share_groups.py decides whether it would skip
+jobs.
 
 A refusal does not stop the mirror, so that credentials without permissions on queues keep working.
 """

@@ -52,5 +52,5 @@ def unplaced_text(name: str) -> str:
     return (
         f"share group {name!r} shows no position in these topics here, and would skip its waiting "
         "jobs: copy its offsets with kafka-share-groups, or run "
-        f"`{command}`, which also repeats its finished jobs, or leave it out with --groups"
+        f"`{command}`, which also redelivers its finished jobs, or leave it out with --groups"
     )

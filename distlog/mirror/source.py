@@ -53,7 +53,7 @@ Explain = Callable[[kafka.KafkaError], str]
 
 def failure_of(error: kafka.KafkaError, explain: Explain) -> SourceFailed:
     if rights := REFUSALS.get(error.code()):
-        return SourceFailed(f"the source refuses access: give its login {rights}")
+        return SourceFailed(f"the source refuses access: give the mirror's principal {rights}")
     return SourceFailed(f"the source failed: {explain(error)}")
 
 

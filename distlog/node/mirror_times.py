@@ -37,7 +37,9 @@ def mirror_problems(log: ReplicatedLog) -> str:
         since_ms, missing = min(marks)
         if now_ms - since_ms > SYNCED_AGE_MAX_MS:
             age = duration_text(now_ms - since_ms)
-            problems.append(f"`distlog mirror` has been incomplete for {age}, and lacks {missing}")
+            problems.append(
+                f"`distlog mirror` has been incomplete for {age}, and is missing {missing}"
+            )
     return "; ".join(filter(None, problems))
 
 

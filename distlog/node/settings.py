@@ -227,8 +227,8 @@ def stored_configuration(settings: NodeSettings, directory: DataDirectory) -> Co
         raise ConfigurationInvalid(
             key="peers",
             problem=(
-                f"names {', '.join(sorted(settings.peers))}, but {settings.data_dir} belongs to "
-                f"the cluster of {', '.join(sorted(voters))}: name these, or use another "
+                f"lists {', '.join(sorted(settings.peers))}, but {settings.data_dir} belongs to "
+                f"the cluster of {', '.join(sorted(voters))}: list these, or use another "
                 "--data-dir"
             ),
         )

@@ -337,7 +337,7 @@ def _lost_end(disk: Disk, directory: DataDirectory, journal: JournalSurvey) -> s
     if journal.last_sequence < synced:
         return f"it ends with operation {journal.last_sequence}, but the node had synced {synced}"
     if is_old_copy(disk, directory, journal.last_index):
-        return "a member has found that it lacks acknowledged entries, so it is an old copy"
+        return "a member has found that it is missing acknowledged entries, so it is an old copy"
     return ""
 
 

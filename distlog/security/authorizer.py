@@ -263,6 +263,6 @@ class Authorizer:
 
     def _known_decider(self) -> Enforcer:
         if self._decider is None or self.is_behind:
-            problem = "this node does not know the access rules yet"
+            problem = "this node does not know the ACL rules yet"
             raise NoLeader(problem=problem, retry_delay_s=UNKNOWN_RETRY_DELAY_S)
         return self._decider

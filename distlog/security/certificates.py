@@ -105,7 +105,7 @@ def read_identity(
     except UNREADABLE:
         # Some part of a certificate is damaged, or of an unknown kind.
         problem = (
-            f"{paths.cert or paths.ca}, or an authority, has unreadable content: get another "
+            f"{paths.cert or paths.ca}, or a CA certificate, has unreadable content: get another "
             "certificate"
         )
         raise ConfigurationInvalid(CERT if paths.cert else CA, problem) from None
@@ -226,7 +226,7 @@ def _certificates(flag: str, path: str, data: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(data)
     except ValueError:
-        problem = f"{path} has an unreadable certificate: it is damaged or cut off"
+        problem = f"{path} has an unreadable certificate: it is damaged or truncated"
         raise ConfigurationInvalid(flag, problem) from None
 
 
@@ -237,10 +237,7 @@ def _read_authorities(
     found = _certificates(flag, path, _read(flag, path, files))
     authorities = [each for each in found if _is_authority(each)]
     if not authorities:
-        problem = (
-            f"{path} has no certificate of an authority (CA:TRUE): give the one that signs the "
-            "others"
-        )
+        problem = f"{path} has no CA certificate (CA:TRUE): give the one that signs the others"
         raise ConfigurationInvalid(flag, problem)
     if not _valid(authorities, now_s):
         _check_dates(flag, path, authorities[:1], now_s)
@@ -280,7 +277,7 @@ def _check_key(paths: TlsPaths, data: bytes, certificate: x509.Certificate) -> N
         )
         raise ConfigurationInvalid(KEY, problem) from None
     except ValueError, UnsupportedAlgorithm:
-        problem = f"{paths.key} has an unreadable key: it is damaged or cut off"
+        problem = f"{paths.key} has an unreadable key: it is damaged or truncated"
         raise ConfigurationInvalid(KEY, problem) from None
     if public_key != certified_key:
         problem = f"{paths.key} is not the key of the certificate in {paths.cert} ({CERT})"
@@ -344,7 +341,7 @@ def _check_signed(
         return
     flag = f"{CA} or {PEER_CA}" if paths.peer_ca else f"{CA} ({paths.ca})"
     problem = (
-        f"{paths.cert} is not signed by an authority of {flag}, so others with these authorities "
+        f"{paths.cert} is not signed by a CA of {flag}, so others with these CAs "
         "would not trust this process"
     )
     raise ConfigurationInvalid(CERT, problem)

@@ -232,7 +232,7 @@ class Logins:
 
     async def _is_password(self, password: str, credential: Credential) -> bool:
         if self._waiting_count >= WAITING_COUNT_MAX:
-            raise Overloaded("logins with a password", WAITING_COUNT_MAX)
+            raise Overloaded("password authentications", WAITING_COUNT_MAX)
         self._waiting_count += 1
         try:
             return await self._worker.submit(is_password_of, password, credential)

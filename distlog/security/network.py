@@ -48,8 +48,7 @@ REASONS = {
     "CERTIFICATE_VERIFY_FAILED": ("untrusted", "its certificate is not trusted"),
     "TLSV1_ALERT_UNKNOWN_CA": (
         "distrusts",
-        "the other end does not trust the authority of this node's certificate: compare --tls-ca "
-        "of both",
+        "the other end does not trust the CA of this node's certificate: compare --tls-ca of both",
     ),
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": (
         "distrusts",
@@ -229,7 +228,7 @@ class TlsNetwork:
             expires_at_s = _expiry_s(secured)
             if expires_at_s is not None and ending_count != self._ending_count:
                 raw.abort()
-                raise ConnectionAbortedError("the authorities have changed during the handshake")
+                raise ConnectionAbortedError("the trusted CAs have changed during the handshake")
             self._check_resumed(expires_at_s, raw)
         except BaseException as error:
             reason = CLOSED

@@ -114,7 +114,7 @@ class Operation(Enum):
         "change quotas, the lifetime of offsets, or the defaults of schemas",
         {On.CLUSTER: ADMINISTER},
     )
-    MANAGE_ACCESS = ("read or change rules and users", {On.CLUSTER: ADMINISTER})
+    MANAGE_ACCESS = ("read or change ACL rules and users", {On.CLUSTER: ADMINISTER})
     BACK_UP = ("take a backup", {On.CLUSTER: ADMINISTER, On.ALL_TOPICS: CONSUME})
 
     def __init__(self, title: str, rights: dict[On, Action], is_audited: bool = False) -> None:

@@ -224,7 +224,7 @@ def rule_of(row: Iterable[str]) -> Rule:
 def problem_of(rule: Rule) -> str:
     """Return what is wrong with a rule by itself, "" if nothing is."""
     if not is_subject(rule.subject):
-        return f"a subject must be {SUBJECT_RULE}"
+        return f"a principal must be {SUBJECT_RULE}"
     if isinstance(rule, RoleMembership):
         if not is_subject(rule.role):
             return f"a role must be {SUBJECT_RULE}"
@@ -255,7 +255,10 @@ def problem_of(rule: Rule) -> str:
                 f"or {Action.ADMINISTER}"
             )
         if kind == SCHEMA and (found := TOPIC_SUBJECT.fullmatch(name)):
-            return f"the subject {name} follows the rules of its topic: name {found[1]} instead"
+            return (
+                f"the schema subject {name} follows the ACL rules of its topic: specify {found[1]} "
+                "instead"
+            )
     elif rule.topic == CLUSTER:
         if rule.action not in (Action.DESCRIBE, Action.ADMINISTER, ANY):
             return f"only {Action.DESCRIBE} and {Action.ADMINISTER} apply to the cluster"
@@ -319,13 +322,13 @@ class Policy:
             return problem
         if self.rules and not any(map(_is_for_administrators, self.rules)):
             return (
-                f"nobody could change the rules any more: first let somebody administer {ANY} or "
-                f"{CLUSTER}, for example with `distlog acl add NAME '*' '{ANY}'`"
+                f"nobody could change the ACL rules any more: first let somebody administer {ANY} "
+                f"or {CLUSTER}, for example with `distlog acl add NAME '*' '{ANY}'`"
             )
         if self._denies_all_administrators():
             return (
-                "nobody could change the rules any more, because denials win: first let a subject "
-                f"that no denial concerns administer {ANY} or {CLUSTER}"
+                "nobody could change the ACL rules any more, because deny rules win: first let a "
+                f"principal that no deny rule matches administer {ANY} or {CLUSTER}"
             )
         return ""
 
@@ -344,8 +347,8 @@ class Policy:
         """Return a problem if there are too many rules or levels of roles, otherwise ""."""
         if len(self.rules) > RULE_COUNT_MAX:
             return (
-                f"there would be {len(self.rules)} rules, but the limit is {RULE_COUNT_MAX}: use "
-                "roles and patterns"
+                f"there would be {len(self.rules)} ACL rules, but the limit is {RULE_COUNT_MAX}: "
+                "use roles and patterns"
             )
         if self._is_too_deep():
             return f"roles would be nested more than {ROLE_DEPTH_MAX} deep, or in a circle"

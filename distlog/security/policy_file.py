@@ -34,8 +34,8 @@ logger = logging.getLogger(__name__)
 POLICY_FLAG = "--acl-policy"
 MODEL_FLAG = "--acl-model"
 NO_RULE = (
-    "has no rule: begin with `p, NAME, *, administer`, or leave the flag out to allow everything "
-    "to everybody"
+    "has no ACL rule: begin with `p, NAME, *, administer`, or leave the flag out to allow "
+    "everything to everybody"
 )
 CHANGING_COUNT_MAX = 10
 # After this many checks without a change, one each second, the permissions of a file apply.

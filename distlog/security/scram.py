@@ -45,7 +45,7 @@ class ClientFirst:
         user = _name(fields.get("n", ""))
         nonce = fields.get("r", "")
         if authorized and _name(authorized.removeprefix("a=")) != user:
-            raise BadMessage("a login for another user is not supported")
+            raise BadMessage("authenticating for another user is not supported")
         if not 0 < len(nonce) <= NONCE_LENGTH_MAX:
             raise BadMessage("the first message has no nonce")
         return cls(user, nonce, f"{binding},{authorized},", bare)

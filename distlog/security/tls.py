@@ -159,7 +159,7 @@ class Credentials:
 
     def _announce_drops(self, before: CertificateSet) -> None:
         if _lacks_any(self.identity.authorities, before.authorities):
-            logger.info("an authority is no longer trusted, so clients must connect again")
+            logger.info("a CA is no longer trusted, so clients must connect again")
             self.authority_dropped.notify()
         if _lacks_any(self.identity.peer_authorities, before.peer_authorities):
             self.peer_authority_dropped.notify()

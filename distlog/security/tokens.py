@@ -134,7 +134,9 @@ class Tokens:
             remedy = "let the issuer add it, or see --oidc-audience-claim"
             return f"the token has no audience ({settings.audience_claim}): {remedy}"
         if settings.audience not in audiences:
-            return f"the token's audience ({settings.audience_claim}) lacks --oidc-audience"
+            return (
+                f"the token's audience ({settings.audience_claim}) does not include --oidc-audience"
+            )
         return ""
 
     def _refusal(self, problem: str, claims: dict[str, Any]) -> NotAuthenticated:
@@ -187,7 +189,7 @@ class Tokens:
         subject = TOKEN_SUBJECT + names[0]
         if len(names) > 1 or not is_subject(subject):
             problem = (
-                f"the token's {settings.subject_claim} must give one subject of {SUBJECT_RULE}"
+                f"the token's {settings.subject_claim} must give one principal of {SUBJECT_RULE}"
             )
             raise NotAuthenticated(problem)
         if settings.subject_claim == "email":

@@ -16,7 +16,9 @@ KAFKA_PRINCIPAL = "User:"
 NO_LOGIN = "anonymous"
 # Tools such as keytool print blanks into a whole subject, and Kafka does not.
 SPACED_SUBJECT = re.compile(r"[A-Z]+ = |[A-Z]+=.*[^\\], [A-Z]+=")
-NO_GROUP_QUOTAS = "a quota holds for a subject, not for a group: name each member, or * for each"
+NO_GROUP_QUOTAS = (
+    "a quota applies to a principal, not to a group: specify each member, or * for each"
+)
 
 
 def subject_warnings(subjects: Iterable[str]) -> list[str]:
@@ -24,18 +26,21 @@ def subject_warnings(subjects: Iterable[str]) -> list[str]:
     warnings = []
     for name in dict.fromkeys(subjects):
         if looks_like_pattern(name):
-            remedy = "name each subject, a role or a group, or * alone for everybody"
+            remedy = "specify each principal, a role or a group, or * alone for everybody"
             warnings.append(f"{name!r} is no pattern, and matches only that exact name: {remedy}")
         elif name.startswith(KAFKA_PRINCIPAL):
-            warnings.append(f"{name!r} is how Kafka writes a subject: leave out {KAFKA_PRINCIPAL}")
+            warnings.append(
+                f"{name!r} is how Kafka writes a principal: leave out {KAFKA_PRINCIPAL}"
+            )
         elif SPACED_SUBJECT.match(name):
             remedy = "write it as `distlog whoami` does, without blanks beside , and ="
             warnings.append(f"{name!r} is not the whole subject of a certificate: {remedy}")
         elif name in (NO_LOGIN, KAFKA_NO_LOGIN):
             remedy = (
-                f"they have the rules for {ANY}, and the denials and the quota for {KAFKA_NO_LOGIN}"
+                f"they have the ACL rules for {ANY}, and the denials and the quota for "
+                f"{KAFKA_NO_LOGIN}"
             )
-            warnings.append(f"{name!r} does not match clients without a login: {remedy}")
+            warnings.append(f"{name!r} does not match unauthenticated clients: {remedy}")
     return warnings
 
 
@@ -60,7 +65,7 @@ def quota_warnings(entities: Iterable[tuple[str, str]], roles: Collection[str]) 
             warnings.append(f"{subject!r} is a role, and its quota does not limit its members")
         elif subject and not is_subject(subject):
             warnings.append(
-                f"the quota for {subject!r} limits nobody: a subject has {SUBJECT_RULE}"
+                f"the quota for {subject!r} limits nobody: a principal has {SUBJECT_RULE}"
             )
         elif subject != KAFKA_NO_LOGIN:
             warnings += subject_warnings([subject])

@@ -64,7 +64,7 @@ class QuotaTable:
     def check(self, entity: QuotaEntity, values: Sequence[float | None]) -> InvalidRequest | None:
         """Return an error if `change` must not be called with these arguments."""
         if not any(entity):
-            return InvalidRequest("quota", "name a subject, a client id, or both")
+            return InvalidRequest("quota", "specify a principal, a client id, or both")
         for field, name in zip(entity._fields, entity, strict=True):
             if len(name) > NAME_LENGTH_MAX:
                 return InvalidRequest(field, f"must have at most {NAME_LENGTH_MAX} characters")

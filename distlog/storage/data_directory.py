@@ -106,8 +106,8 @@ class DirectoryIdentity:
     cluster_id: str | None = None
     # The directory id of each voter, by node id.
     voters: dict[str, str] | None = None
-    # Before the cluster is formed: the proposed voters, and whether the node has agreed to them for
-    # good.  None without a proposal.
+    # Before the cluster is formed: the proposed voters, and whether the node has irrevocably agreed
+    # to them.  None without a proposal.
     proposal: tuple[dict[str, str], bool] | None = None
     # The number of the node's shard.  It is stored with the cluster id, and never changes.
     shard: int = 0

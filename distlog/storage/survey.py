@@ -445,7 +445,7 @@ def mark_mismatch(own: LogMark, checkpointed: LogMark) -> str:
     for what, marked, known in (
         ("was synced up to offset", own.next_offset, checkpointed.next_offset),
         ("was trimmed up to offset", own.start_offset, checkpointed.start_offset),
-        ("goes on in segment", own.segment_base_offset, checkpointed.segment_base_offset),
+        ("continues in segment", own.segment_base_offset, checkpointed.segment_base_offset),
         ("has a last batch of time", own.last_timestamp_ms, checkpointed.last_timestamp_ms),
     ):
         if marked < known:
@@ -475,11 +475,11 @@ def log_mismatch(
         # Not all names of an empty segment need to have reached the disk.
         if base_offset in found or base_offset == next_offset:
             return ""
-        return f"it names segment {base_offset}, and there is none"
+        return f"it refers to segment {base_offset}, and there is none"
     if found.get(base_offset) != set(SUFFIXES):
         # A trim removes the segment of a mark only together with a checkpoint that has the same
         # mark.
-        return f"it names segment {base_offset}, and there is none"
+        return f"it refers to segment {base_offset}, and there is none"
     files = SegmentFiles.open(disk, path, base_offset)
     try:
         extent = marked_extent(files, own)

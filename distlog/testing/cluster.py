@@ -447,7 +447,7 @@ class Cluster:
         interrupted.  They keep their addresses and records.  A node that was removed joins again,
         and a member that a test has added is removed unless it still runs.
 
-        If a majority of the voters is lost for good, all nodes start empty, with a warning.
+        If a majority of the voters is permanently lost, all nodes start empty, with a warning.
         With TLS or logins, the members stay as they are.
 
         Raises:

@@ -117,7 +117,7 @@ async def reset_members(
 ) -> list[str] | None:
     """Remove the members that are gone, and let every member vote again.
 
-    Returns the voters among `own`; [] if the majority is lost for good; None if the nodes need a
+    Returns the voters among `own`; [] if the majority is permanently lost; None if the nodes need a
     login.
 
     Args:

@@ -45,7 +45,7 @@ SETTINGS_HEAD = """\
 # Settings of a node
 
 Each setting of `distlog serve` is a flag, an environment variable and a key of the TOML file that
-`--config` (or `DISTLOG_CONFIG`) names. The flag gives the other two names: `--data-dir` is the
+`--config` (or `DISTLOG_CONFIG`) specifies. The flag gives the other two names: `--data-dir` is the
 variable `DISTLOG_DATA_DIR` and the key `data_dir`. A flag overrides a variable, and a variable
 overrides the file.
 
@@ -65,7 +65,7 @@ TREE_HEAD = """\
 # Errors
 
 Python programs get these errors as classes of `distlog.errors`, with the details as fields.
-`except` also catches the classes that are indented below the one that it names:
+`except` also catches the classes that are indented below the one that it specifies:
 """
 ANSWERS_HEAD = """
 Each class has a *reason*, such as `NO_LEADER` for `NoLeader`, which is its heading below.
@@ -80,8 +80,8 @@ Texts may change. To tell errors of one class apart, use the field `cause`, whic
 
 ## Answers of a node
 
-*Repeat* says whether the same request can succeed later without a change. distlog's own client
-repeats most of these requests until its timeout. Where an entry has several Kafka errors, the kind
+*Retry* says whether the same request can succeed later without a change. distlog's own client
+retries most of these requests until its timeout. Where an entry has several Kafka errors, the kind
 of request decides which one the client gets."""
 OTHERS_HEAD = """
 ## Errors of clients, commands and starting nodes
@@ -132,7 +132,7 @@ def errors_page() -> Iterator[str]:
         code = status.CODES.get(error, grpc.StatusCode.INTERNAL).name
         kafka = f" Kafka: {kafka_names(error)}." if kafka_names(error) else ""
         yield error_section(error)
-        yield f"\nRepeat: {repeats(error)}. gRPC: `{code}`.{kafka}"
+        yield f"\nRetry: {repeats(error)}. gRPC: `{code}`.{kafka}"
     yield OTHERS_HEAD
     for error in all_errors():
         if error not in answered:

@@ -88,7 +88,7 @@ def append(victim: Victim, **changes: Any) -> AppendEntries:
         ({"cluster_id": "another"}, "n2 belongs to cluster another"),
         ({"directory_id": "stolen"}, "not the one that the cluster knows"),
         ({"node_id": "n1"}, "two nodes call themselves n1"),
-        ({"node_id": "n9"}, "not one of the nodes named in --peers"),
+        ({"node_id": "n9"}, "not one of the nodes listed in --peers"),
         ({"protocol_version": 9}, "run the same version of distlog on both"),
     ],
     ids=[

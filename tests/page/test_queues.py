@@ -76,7 +76,7 @@ def test_operator_cancels_a_blocking_job(make_cluster):
             await expect(rows.first.get_by_role("button", name="Cancel")).to_be_in_viewport(ratio=1)
 
             await press(rows.first, "Cancel")
-            await expect(dialog).to_contain_text("Its key goes on with 2 blocked jobs")
+            await expect(dialog).to_contain_text("Its key continues with 2 blocked jobs")
             await press(dialog, "Cancel job")
             assert (await anext(jobs)).value == b"second"
             await expect(rows.first.locator("td")).to_contain_text(["mail · 0 · 1", "running"])

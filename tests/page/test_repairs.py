@@ -209,11 +209,11 @@ async def topic_protects_its_queues(world):
     await page.locator("[name=record_size_max]").fill("1")
     await press(page, "Save")
     await expect(dialog).to_contain_text("will still keep")
-    await expect(dialog).not_to_contain_text("removed")
+    await expect(dialog).not_to_contain_text("Other records")
     await page.keyboard.press("Escape")
     await page.locator("[name=retention_age_ms]").fill("1")
     await press(page, "Save")
-    await expect(dialog).to_contain_text("Other records are removed for good")
+    await expect(dialog).to_contain_text("Other records are permanently deleted")
 
     await world.open("/topics/sms.dead/settings")
     await press(page, "Delete topic")
@@ -223,7 +223,7 @@ async def topic_protects_its_queues(world):
     await press(page, "Save")
     await dialog.get_by_label("compaction permanently deletes").check()
     await press(dialog, "Change")
-    await expect(dialog).to_contain_text("cannot be compact while a queue names the topic")
+    await expect(dialog).to_contain_text("cannot be compact while a queue uses the topic")
 
 
 @story

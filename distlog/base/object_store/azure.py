@@ -42,8 +42,10 @@ FINAL_CODES = {
     ),
     "AuthorizationPermissionMismatch": (
         CREDENTIALS,
-        "{identity} lacks the permission {permission}: use a SAS token that has it, or assign "
-        "the role Storage Blob Data Contributor",
+        (
+            "{identity} does not have the permission {permission}: use a SAS token that has it, or "
+            "assign the role Storage Blob Data Contributor"
+        ),
     ),
     "KeyBasedAuthenticationNotPermitted": (
         CREDENTIALS,

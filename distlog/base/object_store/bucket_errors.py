@@ -45,8 +45,7 @@ TIMED_OUT = "the request timed out: check the network and the server"
 # The remedies for requests without a response, by a phrase of the error in lower case.
 FINAL_PHRASES = {
     "invalidcertificate": (
-        "the server's certificate is not trusted: check its name, or put its authority into "
-        "{authorities}"
+        "the server's certificate is not trusted: check its name, or put its CA into {authorities}"
     ),
     "received redirect": "{redirect}",
 }

@@ -49,8 +49,10 @@ FINAL_CODES = {
     ),
     "AccessDenied": (
         CREDENTIALS,
-        "the service account lacks the permission {permission}: grant it the role Storage Object "
-        "User, and check the bucket's retention policy",
+        (
+            "the service account does not have the permission {permission}: grant it the role "
+            "Storage Object User, and check the bucket's retention policy"
+        ),
     ),
     "RetentionPolicyNotMet": (
         CREDENTIALS,
@@ -108,9 +110,9 @@ def _problem_of_file(variable: str, environment: Environment) -> str:
         with contextlib.closing(environment.disk.open(path, writable=False)) as file:
             msgspec.json.decode(file.read_at(0, FILE_SIZE_MAX), type=KeyFile)
     except DiskFailed:
-        return "names no file that this user can read"
+        return "is not a file that this user can read"
     except msgspec.DecodeError, UnicodeError, RecursionError:
-        return "names a file without a key, such as an external_account or a login of gcloud"
+        return "is a file without a key, such as an external_account or gcloud's user credentials"
     return ""
 
 

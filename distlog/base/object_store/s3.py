@@ -40,8 +40,10 @@ CHANGED = "the upload was changed on its way: check the network and any proxy"
 FINAL_CODES = {
     "AccessDenied": (
         CREDENTIALS,
-        "the key lacks the permission {permission}: grant it, and check the bucket's policy and "
-        "its locks",
+        (
+            "the key does not have the permission {permission}: grant it, and check the bucket's "
+            "policy and its locks"
+        ),
     ),
     "AllAccessDisabled": (CREDENTIALS, "the bucket is closed to everybody: ask its provider"),
     "InvalidAccessKeyId": (
@@ -65,8 +67,10 @@ FINAL_CODES = {
     "InvalidRegion": (UNAVAILABLE, WRONG_REGION),
     "InvalidObjectState": (
         UNAVAILABLE,
-        "the object {key} is in cold storage: restore it, and remove the bucket's rule that "
-        "moved it",
+        (
+            "the object {key} is in cold storage: restore it, and remove the bucket's lifecycle "
+            "rule that moved it"
+        ),
     ),
     "EntityTooLarge": (UNAVAILABLE, TOO_LARGE),
     "QuotaExceeded": (UNAVAILABLE, FULL),

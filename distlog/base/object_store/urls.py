@@ -43,7 +43,7 @@ URL_FORMS = "s3://BUCKET/PREFIX, az://CONTAINER/PREFIX?account=NAME or gs://BUCK
 FORMS = (
     f"use a directory, file:///DIRECTORY, {URL_FORMS}; credentials belong in AWS_ACCESS_KEY_ID and "
     "AWS_SECRET_ACCESS_KEY, in AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, or in the "
-    "file that GOOGLE_APPLICATION_CREDENTIALS names"
+    "file that GOOGLE_APPLICATION_CREDENTIALS specifies"
 )
 
 

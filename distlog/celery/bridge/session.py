@@ -29,7 +29,9 @@ logger = logging.getLogger("distlog.client.celery")
 DOUBT_MAX_S = 5.0
 DOUBT_PAUSE_S = 0.02
 IN_DOUBT = f"the cluster has not confirmed the locks of reserved tasks for {DOUBT_MAX_S:g} s"
-LOCK_LOST = "the worker was cut off or its queue has moved, so other workers may have got its tasks"
+LOCK_LOST = (
+    "the worker was disconnected or its queue has moved, so other workers may have got its tasks"
+)
 # The further consumers of a connection renew rarely while idle, so they notice a frozen node later.
 FEW_CONSUMER_COUNT = 10
 # The requests of a send.  They obey the app's timeouts.

@@ -123,8 +123,8 @@ async def adopt_topic(
         await client.configure_topic(topic, configs=wanted)
     except NotAuthorized:
         problem = (
-            f"{topic} lacks Celery's settings, and could lose records: have an administrator run "
-            f"`{configure_command(topic, wanted)}`"
+            f"{topic} does not have Celery's settings, and could lose records: have an "
+            f"administrator run `{configure_command(topic, wanted)}`"
         )
         raise InvalidRequest("topic", problem, cause=causes.CORRECTION_NOT_AUTHORIZED) from None
     logger.warning("replaced settings that could lose records topic=%s new=%s", topic, wanted)

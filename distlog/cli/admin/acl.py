@@ -1,4 +1,4 @@
-"""Manage the rules of a cluster: who may do what with which topic and consumer group."""
+"""Manage the ACL rules of a cluster: who may do what with which topic and consumer group."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ EXAMPLES = (
     "distlog acl list > policy.csv            # to restore it: distlog acl add --file policy.csv",
 )
 FILE_SIZE_MAX = 1 << 20
-NO_POLICY = "there are no rules: everybody may do everything"
+NO_POLICY = "there are no ACL rules: everybody may do everything"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -43,7 +43,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = add_action(
         actions,
         "add",
-        "add rules; existing ones stay as they are",
+        "add ACL rules; existing ones stay as they are",
         EXAMPLES[1],
         EXAMPLES[2],
     )
@@ -63,7 +63,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_action(
         actions,
         "list",
-        "show the rules in the format of a policy file",
+        "show the ACL rules in the format of a policy file",
         "distlog acl list > policy.csv",
     )
 
@@ -73,7 +73,7 @@ def _add_rules(parser: argparse.ArgumentParser) -> None:
         "subject",
         nargs="?",
         metavar="SUBJECT",
-        help="a user or the subject of a certificate, a role, or * for everybody",
+        help="the principal: a user, a certificate's subject, a role, or * for everybody",
     )
     parser.add_argument(
         "action",
@@ -110,7 +110,7 @@ def _add_rules(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help=(
             "change the rules even if you can then no longer change them yourself, or if the "
-            "subject of a denial looks wrong"
+            "principal of a deny rule looks wrong"
         ),
     )
 
@@ -184,7 +184,7 @@ def rules_of(namespace: argparse.Namespace) -> list[Rule]:
         raise ConfigurationInvalid("--deny", f"needs SUBJECT ACTION TOPIC; a file has {DENY}ACTION")
     if namespace.file is not None:
         if subject or namespace.role:
-            raise ConfigurationInvalid(command, "name one rule, or a --file with rules")
+            raise ConfigurationInvalid(command, "specify one rule, or a --file with rules")
         return read_rules(namespace.file)
     if namespace.role is not None:
         if not subject or action:
@@ -222,7 +222,7 @@ def read_rules(path: str) -> list[Rule]:
     for _, (kind, subject, *values) in parse_rows(data, "--file", path):
         rules.append(Rule(subject, *values) if kind == "p" else Rule(subject, role=values[0]))
     if not rules:
-        raise ConfigurationInvalid("--file", f"{path} has no rules")
+        raise ConfigurationInvalid("--file", f"{path} has no ACL rules")
     return rules
 
 

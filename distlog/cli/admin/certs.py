@@ -1,13 +1,13 @@
 """Make certificates for testing.
 
-The command makes an authority, which signs certificates for nodes, clients and health checks.
-DIR/ca.pem and ca.key are the authority. Everybody who has ca.key can sign certificates, so keep it
-in DIR. DIR/n1.pem and n1.key are the certificate and key of node n1; likewise for every node, every
-client, and probe for health checks.
+The command makes a certificate authority (CA), which signs certificates for nodes, clients and
+health checks. DIR/ca.pem and ca.key are the CA. Everybody who has ca.key can sign certificates, so
+keep it in DIR. DIR/n1.pem and n1.key are the certificate and key of node n1; likewise for every
+node, every client, and probe for health checks.
 
-If DIR already has an authority, it signs the new certificates, so you can add clients later.
---force replaces existing certificates; running nodes reload theirs. In production, use the
-authority of your organization; docs/operate/certificates.md lists the fields that its certificates
+If DIR already has a CA, it signs the new certificates, so you can add clients later.
+--force replaces existing certificates; running nodes reload theirs. In production, use your
+organization's CA; docs/operate/certificates.md lists the fields that its certificates
 need.
 """
 
@@ -57,7 +57,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--clients",
         metavar="NAME,...",
         default=CLIENTS,
-        help="names of clients; the name is the subject in rules (default %(default)s; '': none)",
+        help=(
+            "names of clients; the name is the principal in ACL rules (default %(default)s; '': "
+            "none)"
+        ),
     )
     parser.add_argument(
         "--hosts",
@@ -74,12 +77,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         default=DAYS,
         help=(
-            "lifetime of the certificates; a new authority is valid for at least ten years "
+            "lifetime of the certificates; a new CA is valid for at least ten years "
             "(default %(default)s)"
         ),
     )
     parser.add_argument(
-        "--force", action="store_true", help="replace existing certificates, but not the authority"
+        "--force", action="store_true", help="replace existing certificates, but not the CA"
     )
 
 
@@ -130,7 +133,9 @@ def names(flag: str, text: str, read: Callable[[str], object]) -> list[str]:
     """
     found = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     if len(found) > NAME_COUNT_MAX:
-        raise ConfigurationInvalid(flag, f"names {len(found)}, but the limit is {NAME_COUNT_MAX}")
+        raise ConfigurationInvalid(
+            flag, f"lists {len(found)} names, but the limit is {NAME_COUNT_MAX}"
+        )
     for each in found:
         try:
             read(each)
@@ -161,9 +166,7 @@ def refuse_to_overwrite(directory: Path, wanted: list[str]) -> None:
     for name in wanted:
         for path in (directory / f"{name}.pem", directory / f"{name}.key"):
             if path.exists():
-                problem = (
-                    "exists already: --force replaces existing certificates and keeps the authority"
-                )
+                problem = "exists already: --force replaces existing certificates and keeps the CA"
                 raise ConfigurationInvalid(str(path), problem)
 
 
@@ -182,7 +185,7 @@ def authority_in(directory: Path, begin: datetime, day_count: int) -> Authority:
     try:
         authority = Authority.from_pem(certificate.read_bytes(), key.read_bytes())
     except (OSError, ValueError, TypeError) as error:
-        problem = os_problem(error, "distlog did not make this authority")
+        problem = os_problem(error, "distlog did not make this CA")
         raise ConfigurationInvalid(
             str(certificate), f"and its key cannot be used: {problem}; choose another directory"
         ) from None
@@ -214,9 +217,7 @@ def next_steps(directory: Path, nodes: list[str], clients: list[str]) -> list[st
             f"{directory}/{name}.key"
         )
 
-    lines = [
-        f"{directory}: certificates of {', '.join([*nodes, *clients, PROBE])}, and their authority"
-    ]
+    lines = [f"{directory}: certificates of {', '.join([*nodes, *clients, PROBE])}, and their CA"]
     if nodes:
         lines.append(f"a node:    distlog serve --node-id {nodes[0]} {flags(nodes[0])}")
     lines.append(f"a client:  distlog cluster status {flags(clients[0] if clients else PROBE)}")

@@ -91,7 +91,7 @@ def _add_changes(actions: Any) -> None:
         help="add a node that waits to join",
         description=(
             "Add a node that waits to join (distlog serve --join), and wait until it votes. A "
-            "node whose --join names a member that it can reach needs no command."
+            "node whose --join lists a member that it can reach needs no command."
         ),
     )
     add_server_argument(adding)
@@ -182,7 +182,7 @@ def run(namespace: argparse.Namespace) -> int:
         asyncio.run(remove_member(namespace))
         print(
             f"{namespace.node_id} is no longer a member. Next: if it runs on its old data "
-            "directory, stop it, and remove that directory, unless the cluster may lack its "
+            "directory, stop it, and remove that directory, unless the cluster may be missing its "
             "records, as after a recovery or a restore. A node of this name with an empty "
             "directory, or one that `rejoin` has prepared, can join now"
         )

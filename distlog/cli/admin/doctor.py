@@ -2,7 +2,7 @@
 
 Checks the nodes, their addresses, clocks, disks, certificates and versions, the number of voters,
 limits, stuck groups and transactions, lost records, mirror topics, and moves, in all shards.
-Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
+Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or authentication failed.
 """
 
 from __future__ import annotations

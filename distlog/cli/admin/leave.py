@@ -1,4 +1,4 @@
-"""Remove a running node from its cluster for good, and stop it.
+"""Permanently remove a running node from its cluster, and stop it.
 
 A leader transfers leadership first.
 

@@ -1,6 +1,6 @@
 """The actions that move partitions: `topic move`, `shard drain` and `shard moves`.
 
-The cluster runs each move by itself.  A command only starts it and watches it.
+The cluster runs each move automatically.  A command only starts it and watches it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 # The time between two looks at a move, and between two lines of progress without a terminal.
 WATCH_INTERVAL_S = 0.25
 LINE_INTERVAL_S = 10.0
-GOES_ON = "the move goes on: watch it with `distlog shard moves`, or stop it with its --cancel"
+GOES_ON = "the move continues: watch it with `distlog shard moves`, or stop it with its --cancel"
 WAITING_REMEDY = "Remove the obstacle and run `distlog shard moves --resume`, or give --cancel"
 BACK_UP = "Next: run `distlog backup`, because older backups have these partitions on another shard"
 PARAGRAPH_WIDTH = 80
@@ -278,7 +278,7 @@ class MoveCommand:
         if left_count := sum(each.partition_count for each in shards if each.number == number):
             return (
                 f"shard {number} still has {count_text(left_count, 'partition')}: follow the "
-                "remedies in the plan, and repeat the command. To keep the shard instead: "
+                "remedies in the plan, and run the command again. To keep the shard instead: "
                 f"`distlog shard drain {number} --undo`"
             )
         text = f"shard {number} is empty, and gets no new partitions"

@@ -74,7 +74,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ),
     )
     reset = named(
-        "reset", "repeat or skip the jobs of a queue that has no workers", "--to latest --dry-run"
+        "reset",
+        "redeliver or skip the jobs of a queue that has no workers",
+        "--to latest --dry-run",
     )
     add_reset_arguments(reset, "queue")
     named("delete", "delete a queue that has no workers; its topics stay")
@@ -192,7 +194,8 @@ async def redrive_queue(client: Client, namespace: argparse.Namespace) -> Action
     )
     if result.refusal and not namespace.skip:
         raise InvalidRequest(
-            "dead letters", f"{text}, but {result.refusal}. --skip passes over such letters"
+            "dead letters",
+            f"{text}, but {result.refusal}. Pass --skip to leave out such dead letters",
         )
     if result.refusal:
         text += f", and skipped {result.skipped_count}: {result.refusal}"

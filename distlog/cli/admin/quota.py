@@ -1,8 +1,8 @@
 """Limit the bytes that clients write and read, and their share of a node's time.
 
-A quota is for a subject, a client id, or both. The name * stands for each one without a quota of
-its own. Each node slows down the clients that exceed their limits, whether they use gRPC, Kafka's
-protocol or HTTP.
+A quota is for a principal (--subject), a client id, or both. The name * stands for each one without
+a quota of its own. Each node slows down the clients that exceed their limits, whether they use
+gRPC, Kafka's protocol or HTTP.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ HEADINGS = ("SUBJECT", "CLIENT ID", "WRITES", "READS", "TIME")
 NO_QUOTAS = "# there are no quotas, so the nodes meter nobody"
 EXAMPLES = (
     "distlog quota set --subject alice --producer-byte-rate 5MiB --consumer-byte-rate 20MiB",
-    "distlog quota set --subject '*' --request-percentage 25   # for each other subject",
+    "distlog quota set --subject '*' --request-percentage 25   # for each other principal",
     "distlog quota usage                                       # who uses what",
 )
 
@@ -46,7 +46,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "--subject",
             metavar="NAME",
             default="",
-            help="as in rules; ANONYMOUS for clients without a login, * for each subject",
+            help=(
+                "the principal, as in ACL rules; ANONYMOUS for unauthenticated clients, * for each "
+                "principal"
+            ),
         )
         each.add_argument(
             "--client-id", metavar="ID", default="", help="as clients name it; * for each id"

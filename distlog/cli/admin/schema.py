@@ -101,7 +101,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     importing.add_argument(
         "url",
         metavar="URL",
-        help="a registry with Confluent's API; SSL_CERT_FILE names a private authority",
+        help="a registry with Confluent's API; SSL_CERT_FILE specifies a private CA",
     )
     add_source_arguments(importing)
 
@@ -136,7 +136,7 @@ async def act(namespace: argparse.Namespace) -> int:
     if namespace.command == "show":
         if bool(namespace.subject) == bool(namespace.id):
             raise ConfigurationInvalid(
-                "distlog schema show", "name either a schema subject or --id"
+                "distlog schema show", "specify either a schema subject or --id"
             )
         if max(namespace.id, namespace.version) >= 1 << 31:
             raise ConfigurationInvalid("distlog schema show", "ids and versions are below 2**31")
@@ -190,7 +190,10 @@ def _escaped(character: str) -> str:
 async def configure_subject(client: Client, namespace: argparse.Namespace) -> ActionResult:
     await client.configure_schemas(namespace.subject, compatibility=namespace.compatibility)
     subject = await client.describe_schemas(namespace.subject)
-    text = f"{printable(subject.name) or 'the default'} has the level {subject.compatibility}"
+    text = (
+        f"{printable(subject.name) or 'the default'} has the compatibility level "
+        f"{subject.compatibility}"
+    )
     return asdict(subject), text
 
 

@@ -36,7 +36,7 @@ from distlog.security.policy import schema_resource
 from distlog.state.configs import MIRROR_SOURCE
 from distlog.state.schemas import NUMBER_MAX
 
-WITHDRAWN = "the source lacks it, so it is marked as deleted here; its id stays readable"
+WITHDRAWN = "the source does not have it, so it is marked as deleted here; its id stays readable"
 # A subject and the number of a version at the source -> the number of that version here.
 Numbers = Mapping[tuple[str, int], int]
 
@@ -188,7 +188,9 @@ async def mirror_schemas(client: Client, source: SourceRegistry) -> ImportResult
         try:
             await client.delete_schemas(each.subject, each.version)
         except (SchemaChangeRefused, SchemaNotFound, NotAuthorized) as error:
-            result.warnings.append(_problem_text(each, f"the source lacks it, but: {error}"))
+            result.warnings.append(
+                _problem_text(each, f"the source does not have it, but: {error}")
+            )
         else:
             result.notes.append(_problem_text(each, WITHDRAWN))
     return result
@@ -376,7 +378,9 @@ async def _keep_latest(
         except (SchemaInvalid, SchemaChangeRefused, SchemaNotFound) as error:
             result.problems.append(_problem_text(repeated, str(error)))
         else:
-            result.notes.append(_problem_text(repeated, "it repeats the source's latest version"))
+            result.notes.append(
+                _problem_text(repeated, "it duplicates the source's latest version")
+            )
 
 
 async def _copy_marks(

@@ -98,9 +98,8 @@ async def list_shards(client: Client, namespace: argparse.Namespace) -> ActionRe
 def _stale_text(shard: ShardSummary) -> str:
     return (
         f"shard {shard.number} hides {size_text(shard.stale_size)} in stale copies of "
-        f"{', '.join(shard.stale_partitions)}: delete them with "
-        f"`distlog shard discard {shard.number}`, unless their owner lacks records, as after a "
-        "restore"
+        f"{', '.join(shard.stale_partitions)}: delete them with `distlog shard discard "
+        f"{shard.number}`, unless their owner is missing records, as after a restore"
     )
 
 

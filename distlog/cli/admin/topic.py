@@ -409,7 +409,7 @@ async def list_topics(client: Client, namespace: argparse.Namespace) -> ActionRe
         if not namespace.json:
             print(text, flush=True)
         shard = min(min(shards) for shards in unavailable.values())
-        raise ShardUnavailable(f"the list lacks {', '.join(unavailable)}", 0.0, shard)
+        raise ShardUnavailable(f"the list is missing {', '.join(unavailable)}", 0.0, shard)
     return fields, text
 
 

@@ -1,7 +1,7 @@
 """Manage users who log in with a password, with Kafka clients or by gRPC.
 
-The rules of `distlog acl` say what a user may do. They use the user's name in the same way as the
-subject of a certificate.
+The ACL rules of `distlog acl` say what a user may do. They use the user's name in the same way as
+the subject of a certificate.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="command", required=True, metavar="ACTION")
     add = add_action(actions, "add", "add a user, or change a password", EXAMPLES[0], EXAMPLES[1])
     add.add_argument(
-        "name", metavar="NAME", help="name of the user, which rules use as the subject"
+        "name", metavar="NAME", help="name of the user, which ACL rules use as the principal"
     )
     add.add_argument(
         "--new-password-file",

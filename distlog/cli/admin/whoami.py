@@ -1,4 +1,4 @@
-"""Show who you are to the cluster: your subject, your token's groups, and your rules and quotas.
+"""Show who you are to the cluster: your principal, token groups, ACL rules and quotas.
 
 This needs no permission, so it also explains why other commands are denied.
 """
@@ -68,7 +68,7 @@ def _rule_lines(identity: Identity) -> list[str]:
     if identity.is_administrator:
         return ["you may do everything, as one of --acl-administrators", *lines]
     if identity.needs_no_rule:
-        return ["you may do everything, because the cluster has no rules"]
+        return ["you may do everything, because the cluster has no ACL rules"]
     if identity.has_own_model:
         return ["unknown, because the node has --acl-model: see its --acl-policy"]
     return lines or ["none, so everything is denied: ask an administrator for `distlog acl add`"]

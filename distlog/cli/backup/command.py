@@ -1,7 +1,7 @@
 """Back up a running cluster to a directory or a bucket, and list, verify and prune its backups.
 
-A backup holds all topics, groups, transactions, users and rules at one instant. It contains
-password hashes: protect it like a data directory. `distlog backup URL` is short for
+A backup holds all topics, groups, transactions, users and ACL rules at one point in time. It
+contains password hashes: protect it like a data directory. `distlog backup URL` is short for
 `distlog backup create URL`.
 """
 
@@ -210,7 +210,7 @@ def _shard_count(manifest: Manifest) -> str:
 
 def warn_of_prunes(error: ObjectStoreFailed) -> None:
     print_remark(
-        "the restore goes on without a lease, so let no prune run meanwhile "
+        "the restore continues without a lease, so let no prune run meanwhile "
         f"(it cannot write to {error.url}: {error.problem})"
     )
 
@@ -268,11 +268,15 @@ def _incomplete_text(manifest: Manifest, missing: list[Offsets]) -> str:
     if manifest.absent:
         shards = " and ".join(f"shard {each.number}" for each in manifest.absent)
         return (
-            f"backup {manifest.name} is incomplete: it lacks {shards}, and only `distlog restore "
-            "--skip-damaged` takes it. Back up again when all shards answer: see "
-            "`distlog shard list`"
+            f"backup {manifest.name} is incomplete: it is missing {shards}, and only `distlog "
+            "restore --skip-damaged` takes it. Back up again when all shards answer: see `distlog "
+            "shard list`"
         )
-    lack = "lacks the offsets named above" if missing else "has all records, but damaged segments"
+    lack = (
+        "is missing the offsets listed above"
+        if missing
+        else "has all records, but damaged segments"
+    )
     return (
         f"backup {manifest.name} is incomplete: it {lack}, and only `distlog restore "
         "--skip-damaged` takes it. Backups stay incomplete until the damaged segments are "
@@ -487,7 +491,9 @@ def _chosen(routings: Mapping[int, Routing], shard: int | None) -> Mapping[int, 
     if shard is None:
         return routings
     if shard not in routings:
-        raise ConfigurationInvalid("--shard", "names no shard: see `distlog shard list`")
+        raise ConfigurationInvalid(
+            "--shard", "is not a shard of this cluster: see `distlog shard list`"
+        )
     return {shard: routings[shard]}
 
 

@@ -3,7 +3,7 @@
 Start one node on it, and let the others join. A cluster with shards needs one directory for each
 shard, all from the same backup.
 
-Consumer groups go on where they were, and users keep their passwords. Open transactions are
+Consumer groups continue where they were, and users keep their passwords. Open transactions are
 aborted.
 """
 

@@ -315,7 +315,7 @@ def _latency_load(namespace: argparse.Namespace, common: dict[str, Any]) -> Load
 
 def _produce_load(namespace: argparse.Namespace, common: dict[str, Any]) -> Load:
     if namespace.batch and namespace.linger is not None:
-        problem = f"needs --batch {AUTO}: the client sends a complete batch at once"
+        problem = f"needs --batch {AUTO}: the client sends a complete batch immediately"
         raise ConfigurationInvalid("--linger", problem)
     if not namespace.batch and namespace.in_flight is not None:
         problem = f"needs --batch N: with {AUTO}, --memory limits the unacknowledged records"

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 TLS_FILES = {
     "ca": (
-        "certificates in PEM of the authorities that sign the nodes; for clusters with certificates"
+        "CA certificates (PEM) that sign the nodes' certificates; for clusters with certificates"
     ),
     "cert": "your certificate in PEM",
     "key": "the private key of --tls-cert in PEM",

@@ -80,7 +80,7 @@ async def connected_to_shard(
         found = map(routing.shard_at, server_addresses(namespace))
         given = {each for each in found if each is not None}
         if namespace.shard is None and changes_members and given and CONTROLLER not in given:
-            problem = f"is required, because --server names nodes of shard {min(given)}"
+            problem = f"is required, because --server lists nodes of shard {min(given)}"
             raise ConfigurationInvalid("--shard", problem)
         yield at_shard(client, shard)
 

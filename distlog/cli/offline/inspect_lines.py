@@ -287,9 +287,9 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
 
 
 def _section_lines(image: CheckpointImage) -> list[str]:
-    """Return the state of the features above the first cluster level."""
+    """Return the state of the features above the first cluster format level."""
     counts = {kind: len(rows) for kind, rows in image.sections.items()}
-    lines = [f"cluster level {image.level}"]
+    lines = [f"cluster format level {image.level}"]
     if GROUPS in counts:
         offsets = count_text(counts.get(COMMITTED_OFFSETS, 0), "committed offset")
         lines.append(f"{count_text(counts[GROUPS], 'consumer group')} with {offsets}")

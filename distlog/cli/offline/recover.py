@@ -1,4 +1,4 @@
-"""Continue with one node after most voters are lost for good.
+"""Continue with one node after most voters are permanently lost.
 
 The node becomes a cluster of its own, with all its records.
 """
@@ -80,7 +80,10 @@ def run(namespace: argparse.Namespace) -> int:
         print(f"aborted {count_text(done.aborted_count, 'open transaction')}")
     for backup in done.backups:
         if lines := summary_lines(disk, backup):
-            print("the journal lacks the entries of some records, so the node does not serve them")
+            print(
+                "the journal is missing the entries of some records, so the node does not serve "
+                "them"
+            )
             print("\n".join(lines))
     print(f"the replaced files of cluster {done.old_cluster_id} are in {done.backup_path}")
     journal = f" --journal-dir {shlex.quote(done.journal_dir)}" if done.journal_dir else ""

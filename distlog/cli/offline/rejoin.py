@@ -103,7 +103,7 @@ def report(path: str, done: Rejoining) -> list[str]:
     return [
         *lines,
         f"the replaced files are in {done.backup_path}: remove them when the node has caught up",
-        "keep them if the cluster may lack records, as after a recovery or a restore. "
+        "keep them if the cluster may be missing records, as after a recovery or a restore. "
         f"Print their records with: {records_command(done.backup_path)}",
         f"on a running node: distlog cluster remove {member}, then start this one again "
         "with --join, as a new member",

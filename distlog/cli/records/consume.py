@@ -5,9 +5,9 @@ format raw prints each value and a newline. The format json prints one object pe
 partition, offset, timestamp_ms, key, headers and value. Bytes that are not UTF-8 are printed in
 base64, as value_base64 instead of value, and key_base64 instead of key.
 
-With --decode, a value that names a schema of the registry is printed as one line of JSON; in the
-format json, so is a key. Others are printed as they are. If a record does not fit its schema, the
-command says so, continues, and ends with exit code 1.
+With --decode, a value that refers to a schema of the registry is printed as one line of JSON; in
+the format json, so is a key. Others are printed as they are. If a record does not fit its schema,
+the command says so, continues, and ends with exit code 1.
 
 If a topic has several partitions, the records of each one are printed in order, and those of
 different partitions as they arrive.
@@ -166,7 +166,7 @@ def until_time(text: str) -> datetime:
 
 def run(namespace: argparse.Namespace) -> int:
     if namespace.named and namespace.topic:
-        raise ConfigurationInvalid("--topic", "the topic was already named: leave this one out")
+        raise ConfigurationInvalid("--topic", "the topic was already given: leave this one out")
     if namespace.key is not None:
         check_key_arguments(namespace)
     start = "start" if namespace.start is None else namespace.start
@@ -457,7 +457,7 @@ async def consume_in_group(
         outage_timeout_s=namespace.timeout or (math.inf if namespace.follow else TIMEOUT_S),
         handler_timeout_s=namespace.handler_timeout,
     )
-    # Whether a record in work is not in the output yet.
+    # Whether an in-flight record is not in the output yet.
     is_printing = False
     async with records:
         try:

@@ -6,7 +6,7 @@ A second export to the same place stops the first.
 
 The formats json and registry give a column for each field. If a field changes its type, its column
 becomes text. Only with --column can a field be null because it does not fit: the column _error then
-names it, and _value has the whole value.
+reports it, and _value has the whole value.
 """
 
 from __future__ import annotations

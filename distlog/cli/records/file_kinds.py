@@ -54,9 +54,9 @@ BINARY_FILES = (
 # The most blank lines to hold back with the first line.
 HELD_COUNT_MAX = 1000
 CUT_DOCUMENT = (
-    "is a JSON document over several lines, and each line would be read by itself: pipe it through "
-    "`jq -c .` for one record, or `jq -c '.[]'` for one record per item; --exact cuts it into "
-    "lines all the same"
+    "is a JSON document over several lines, and each line would be read separately: pipe it "
+    "through `jq -c .` for one record, or `jq -c '.[]'` for one record per item; --exact cuts it "
+    "into lines all the same"
 )
 ONLY_RETURNS = (
     "has lines that end only in \\r, and would become one record: convert it with tr '\\r' '\\n'; "

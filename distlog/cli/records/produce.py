@@ -4,8 +4,8 @@ Each line is written exactly once and in order, even if nodes fail.
 
 The newline at the end of a line is removed; an empty line is an empty record. Text files of Windows
 are converted: UTF-16 becomes UTF-8, a byte-order mark is removed, and so is the \\r of each line if
-the first line has one. If the command fails or is interrupted, it names the first line that is not
-acknowledged; all lines before it are in the log.
+the first line has one. If the command fails or is interrupted, it reports the first line that is
+not acknowledged; all lines before it are in the log.
 
 The command unpacks gzip. It refuses other binary files that it recognises, such as zstd or Avro.
 It also refuses a JSON document over several lines, and a text whose lines end only in \\r.
@@ -26,7 +26,7 @@ If the headings might be data, it says which line it takes.
 
 The format parquet converts each row of a file, or of the files in a directory, to a JSON object, or
 to a value of --schema. The files of distlog export become the same records again. The command
-recognises a Parquet file by itself.
+recognises a Parquet file automatically.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help=(
             "write the first line only if it gets this offset, and each other line only directly "
-            "behind the last; stop if somebody else writes"
+            "after the last; stop if somebody else writes"
         ),
     )
     parser.add_argument(

@@ -139,4 +139,4 @@ async def gunzipped(chunks: Chunks) -> Chunks:
             # One chunk can expand a thousandfold.  Signals and acknowledgements must not wait.
             await asyncio.sleep(0)
     if not member.eof:
-        raise InvalidInput("the input", "is gzip that is cut off: get a complete copy")
+        raise InvalidInput("the input", "is truncated gzip: get a complete copy")

@@ -162,7 +162,7 @@ def _payload(schemas: Schemas, value: bytes, headers: Any) -> tuple[Schema, byte
     """Return the schema that a value names, and its payload.  Raises ValueError."""
     framed = unframe(value, headers)
     if framed is None:
-        raise ValueError("the value names no registered schema")
+        raise ValueError("the value refers to no registered schema")
     schema = schemas.get(framed.schema, "too many values name different schemas")
     if isinstance(schema, str):
         raise ValueError(schema)

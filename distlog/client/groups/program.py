@@ -74,7 +74,7 @@ class ProgramInputs:
         current.records = NO_RECORDS
         current.taken = current.held.position
         logger.warning(
-            "a new loop repeats the record at which the previous loop stopped: if that record "
+            "a new loop redelivers the record at which the previous loop stopped: if that record "
             "was processed, call commit() between the loops group=%r topic=%s partition=%d "
             "offset=%d",
             self._status.group,

@@ -96,8 +96,8 @@ class Closer:
             await self._last()
         except DistlogError as error:
             logger.warning(
-                "a client that was not closed has lost records: call close(), and handle the error "
-                "problem=%s",
+                "a client that was not closed has failed to write records: call close(), and "
+                "handle the error problem=%s",
                 error,
             )
 

@@ -175,7 +175,7 @@ class Admission:
         if named is None and self._pipeline.is_spread:
             partitions = {self.accumulator.choose(key, None) for key in set(_keys_of(records))}
             if len(partitions) > 1:
-                remedy = "name one, or produce them by themselves"
+                remedy = "name one, or produce them separately"
                 problem = f"their keys belong to several partitions: {remedy}"
                 raise InvalidRequest("records", problem)
             chosen = min(partitions, default=chosen)

@@ -461,8 +461,8 @@ class WorkMessages:
         is_last_attempt = outcome.action == RETRY and job.attempt >= self._locks.attempts
         if is_last_attempt or outcome.action == REJECT:
             logger.error(
-                "a job has failed for good: fix the cause, and redrive its dead letter group=%r "
-                "job=%r reason=%r",
+                "a job has exhausted its retries or was rejected: fix the cause, and redrive its "
+                "dead letter group=%r job=%r reason=%r",
                 self._status.settings.group,
                 job,
                 headline(outcome.reason),

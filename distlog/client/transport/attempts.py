@@ -143,13 +143,12 @@ CONNECT_PROBLEMS = (
             "Hostname Verification Check failed|IP address mismatch|hostname mismatch",
             re.IGNORECASE,
         ),
-        "its certificate does not name the host at which it was reached: take one of those that "
-        "it names, or give it another certificate",
+        "its certificate does not list the host at which it was reached: use one of the hosts that "
+        "it lists, or give it another certificate",
     ),
     (
         re.compile("certificate has expired"),
-        "its certificate, or that of the authority, has expired: renew it there, or set the "
-        "clock here",
+        "its certificate, or that of the CA, has expired: renew it there, or set the clock here",
     ),
     (
         re.compile("certificate is not yet valid"),
@@ -157,12 +156,12 @@ CONNECT_PROBLEMS = (
     ),
     (
         re.compile("CERTIFICATE_VERIFY_FAILED"),
-        "its certificate is not signed by an authority of --tls-ca: compare the two",
+        "its certificate is not signed by a CA of --tls-ca: compare the two",
     ),
     (
         CLOSED_EARLY,
         "it closed the connection before the first call: it has as many connections as it takes "
-        "(its log names the limit), or it speaks TLS, and wants a certificate that it trusts "
+        "(its log reports the limit), or it speaks TLS, and wants a certificate that it trusts "
         "(--tls-ca, --tls-cert, --tls-key), or it is another port than that of --listen, such as "
         "the one for Kafka",
     ),

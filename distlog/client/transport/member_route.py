@@ -302,7 +302,7 @@ class MemberRoute:
             await asyncio.wait([search])
             if not search.cancelled() and not search.result().is_found:
                 raise NoRoute(search.result().entry_problem)
-        raise NoRoute("each new connection has ended at once")
+        raise NoRoute("each new connection has ended immediately")
 
     @property
     def _awaits_probes(self) -> bool:

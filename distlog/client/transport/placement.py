@@ -3,7 +3,7 @@
 The client remembers the placement of each topic.  A placement becomes wrong if a partition moves,
 or if its topic is deleted and created again.  A node then refuses the call with WrongShard, and the
 client asks again.  It also asks while a data shard is unavailable, because the former owner of a
-partition may be gone for good.
+partition may be permanently gone.
 
 In a cluster without shards, no read or write asks for a placement.
 """

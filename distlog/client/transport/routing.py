@@ -739,7 +739,7 @@ class Routing:
         if others and others[0][1] == count:
             other = others[0][0]
             problem = (
-                f"{nodes[other]} belongs to cluster {other}, and {nodes[chosen]} to {chosen}: name "
+                f"{nodes[other]} belongs to cluster {other}, and {nodes[chosen]} to {chosen}: list "
                 "nodes of one cluster"
             )
             if is_complete:
@@ -917,7 +917,7 @@ class Routing:
         if all(each in self._foreign for each in self.names):
             if self.shard != CONTROLLER:
                 raise self._replaced()
-            raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
+            raise InvalidRequest("addresses", f"{problem}: list nodes of one cluster")
         if is_new:
             logger.warning(
                 "ignoring a node of another cluster: after a restore or a recovery, restart this "

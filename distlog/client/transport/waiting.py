@@ -60,7 +60,8 @@ class Waiting:
             logger.warning("calls wait for the end of a transaction problem=%s", error)
         elif isinstance(error, TokenKeyMissing | LoginExpired):
             logger.warning(
-                "calls wait for a login: check the token and its issuer problem=%s", error.problem
+                "calls wait for authentication: check the token and its issuer problem=%s",
+                error.problem,
             )
         elif isinstance(error, NoLeader) and not isinstance(error, ShardUnavailable):
             # Nodes raise NoLeader for other waits too, such as for a key index.

@@ -363,7 +363,7 @@ class Archiver:
                     except DistlogError as error:
                         # The state or the leader has changed meanwhile.
                         logger.info(
-                            "archiving is repeated topic=%s partition=%d problem=%s",
+                            "archiving is retried topic=%s partition=%d problem=%s",
                             *partition.name,
                             error,
                         )
@@ -409,8 +409,8 @@ class Archiver:
             return
         if state.archived_count >= ARCHIVED_COUNT_MAX:
             problem = (
-                f"the cluster has reached its limit of {ARCHIVED_COUNT_MAX} archived segments: "
-                "shorten a retention"
+                f"the cluster has reached its limit of {ARCHIVED_COUNT_MAX} archived segments per "
+                "shard: shorten a retention"
             )
             raise ObjectStoreFailed(self._store().url, UNAVAILABLE, problem)
         cluster_id = replica.configuration.cluster_id
@@ -550,7 +550,7 @@ class Archiver:
         key = call.request[PROBE_HEAD.size :].decode(errors="replace")
         size = PROBE_HEAD.unpack_from(call.request)[0] if KEY.fullmatch(key) else 0
         if not 0 < size < 1 << 62:
-            raise InvalidRequest("archive", "the probe names no object")
+            raise InvalidRequest("archive", "the probe specifies no object")
         await self.workers.submit(self._store().get, key, size - 1, 1)
         return b""
 

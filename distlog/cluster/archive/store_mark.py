@@ -126,7 +126,9 @@ class StoreMark:
             raise
         if not has_mark:
             advice = store.endpoint_advice or "check that nothing caches or filters its listings"
-            problem = f"its listing lacks this cluster's mark, although the mark exists: {advice}"
+            problem = (
+                f"its listing is missing this cluster's mark, although the mark exists: {advice}"
+            )
             raise ObjectStoreFailed(store.url, UNAVAILABLE, problem)
         self._is_listed = True
 
@@ -148,7 +150,7 @@ class StoreMark:
         if (rows or noted_key) and not has_proof:
             lacking = "all archived segments of this cluster" if rows else "this cluster's mark"
             problem = (
-                f"it lacks {lacking}: mount its volume, or correct --object-store. If it is a "
+                f"it is missing {lacking}: mount its volume, or correct --object-store. If it is a "
                 f"new store, create the empty object {cluster_id}/{NEW_STORE} there"
             )
             raise ObjectStoreFailed(store.url, NO_BUCKET, problem)

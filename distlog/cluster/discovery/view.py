@@ -22,7 +22,7 @@ class Liveness(StrEnum):
     ALIVE = "alive"
     # The node has been silent for a while, and may come back.
     FAILED = "failed"
-    # The node has left for good, or an operator has said so.
+    # The node has left permanently, or an operator has said so.
     LEFT = "left"
 
 
@@ -127,7 +127,7 @@ class Discovery(Protocol):
         """Show a failed node as left, because it will not come back."""
 
     async def leave(self) -> None:
-        """Tell the others that this node leaves for good, then close."""
+        """Tell the others that this node leaves permanently, then close."""
 
     async def close(self) -> None:
         """Stop without leaving, because the node may restart.  Others will see it as failed."""

@@ -80,7 +80,7 @@ class KeyReads:
                 error.transactional_id = holder
                 return error
             if lag := self._indexes.lag_of(partition):
-                return no_leader(f"the key index of {name.topic} still lacks {lag} records")
+                return no_leader(f"the key index of {name.topic} is still missing {lag} records")
         return no_leader("what the call by key needs was not confirmed in time")
 
     async def catch_up(self, indexed: IndexedPartition, limit: WaitLimit) -> None:

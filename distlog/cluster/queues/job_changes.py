@@ -268,7 +268,9 @@ class JobChanges:
         if job.attempt_count is not None and row.delivery_count > job.attempt_count:
             return False
         if row.status == Status.FAILED:
-            raise _refusal(job, "has failed for good, and waits for its dead letter")
+            raise _refusal(
+                job, "has exhausted its retries or was rejected, and waits for its dead letter"
+            )
         now_ms = self._clock.wall_ms()
         if record.is_task and record.due_ms > now_ms and not row.delivery_count:
             raise _refusal(job, "is a Celery task, which its worker would hold until its eta")

@@ -42,7 +42,7 @@ STEP_COUNT_MAX = 500
 # Each step costs a Raft round, and a dead letter's headers alone take hundreds of bytes.
 STEP_READ_SIZE = 128 << 10
 NOT_COPIED = (
-    f"it has no copy of its record, which was gone, or the queue lacked {COPIES_RECORDS}=true"
+    f"it has no copy of its record, which was gone, or the queue did not have {COPIES_RECORDS}=true"
 )
 
 

@@ -238,7 +238,7 @@ class Settling:
         *,
         is_final: bool = True,
     ) -> asyncio.Future[Any]:
-        """End the deliveries of a record for good.
+        """End the deliveries of a record permanently.
 
         The future is done when the outcome is stored.  Nobody needs to await the future.
 

@@ -547,7 +547,7 @@ def _slow_sync(replica: Replica) -> str:
 
 def _stale(replica: Replica) -> str:
     raft = replica.raft
-    lag = f"it is more than {LAG_MAX_S:g} s behind its leader, and refuses logins and reads"
+    lag = f"it is more than {LAG_MAX_S:g} s behind its leader, and refuses authentication and reads"
     parts = lag, _applied(raft.last_applied, raft.leader_commit_index), _no_writes(replica)
     return "; ".join(filter(None, parts))
 

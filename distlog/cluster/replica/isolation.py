@@ -14,8 +14,8 @@ logger = logging.getLogger("distlog.consensus.isolation")
 # An ordinary election ends well within this time.
 LEADERLESS_MAX_S = 3.0
 CUT_OFF = (
-    f"this node has had no leader for more than {LEADERLESS_MAX_S:g} s, and may be cut off from "
-    "the others: use another node"
+    f"this node has had no leader for more than {LEADERLESS_MAX_S:g} s, and may be partitioned "
+    "from the others: use another node"
 )
 
 

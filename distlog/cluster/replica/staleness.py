@@ -19,8 +19,8 @@ LAG_MAX_S = 10.0
 # users in.
 LEADERLESS_S = 3.0
 STALE = (
-    f"this node is more than {LAG_MAX_S:g} s behind its leader, so it refuses logins and reads: "
-    "use another node, and check the disk of this one"
+    f"this node is more than {LAG_MAX_S:g} s behind its leader, so it refuses authentication and "
+    "reads: use another node, and check the disk of this one"
 )
 
 
@@ -51,5 +51,5 @@ class Staleness:
         if is_stale:
             logger.warning("%s applied=%d committed=%d", STALE, raft.last_applied, self._due_index)
         else:
-            logger.info("this node serves logins and reads again")
+            logger.info("this node serves authentication and reads again")
         return True

@@ -143,7 +143,7 @@ class SchemaRegistry:
         except OutcomeUnknown:
             if not is_read:
                 raise
-            problem = f"it lacks version {version.number} of subject {version.schema_subject}"
+            problem = f"it is missing version {version.number} of subject {version.schema_subject}"
             for shard in self._shards_lacking(key):
                 raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard) from None
 

@@ -225,8 +225,8 @@ def poll_matches(log: MetadataLog, poll: Poll) -> bool:
 
 def _not_applied(key: str, shards: list[int]) -> OutcomeUnknown:
     names = " and ".join(f"shard {each}" for each in shards)
-    effect = ", where the old users and rules still hold" if key == RIGHTS else ""
+    effect = ", where the old users and ACL rules still hold" if key == RIGHTS else ""
     return OutcomeUnknown(
         f"shard 0 has the change, but it has not reached {names}{effect}",
-        advice="start those nodes or mend the network, and see `distlog shard list`",
+        advice="start those nodes or repair the network, and see `distlog shard list`",
     )

@@ -156,7 +156,7 @@ class Links:
             self._loop.call_soon(self._update)
 
     def close(self) -> None:
-        """Close all links for good."""
+        """Close all links permanently."""
         self._is_closed = True
         if self._beat_timer is not None:
             self._beat_timer.cancel()

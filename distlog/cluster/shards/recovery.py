@@ -243,7 +243,7 @@ class ShardRecovery:
         if report.is_log_full:
             missed += "; its metadata log is full"
         if report.has_stale_acls:
-            missed += "; it lacks a change of users or rules"
+            missed += "; it is missing a change of users or ACL rules"
         if report.is_silent or not is_led:
             return "silent", (self._links.problem(number) or "it fetches no metadata") + missed
         listed_as = rule_of(number, report.state).listed_as

@@ -190,7 +190,7 @@ class Shards:
 
         await self._contacts.progress.until(is_applied, CATCH_UP_S)
         if not is_applied():
-            problem = self.own.stall or "it lacks metadata records of shard 0"
+            problem = self.own.stall or "it is missing metadata records of shard 0"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=self.number)
 
     # --- On the controller's leader --------------------------------------------------------------

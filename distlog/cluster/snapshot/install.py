@@ -116,7 +116,7 @@ def _require_all(incoming: Incoming, partition_id: int, listings: Sequence[Segme
             continue
         if not has_segment(disk, own, listing, exact=True):
             raise SnapshotIncomplete(
-                f"log {partition_id} lacks the segment of offset {listing.base_offset}"
+                f"log {partition_id} is missing the segment of offset {listing.base_offset}"
             )
         # An earlier transfer may have staged a shorter copy, which would replace the node's own.
         remove_segment(disk, incoming.staged_path(partition_id), listing.base_offset)

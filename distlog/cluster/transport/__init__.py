@@ -20,7 +20,7 @@ Invariants
   connection.  A replaced connection delivers nothing after `peer_disconnected`.
 - While a process is connected, another process with its identity is refused.  If the connected
   process answers afterwards, the other one is a copy, and stays refused.  A copy that learns this
-  from a peer that has never admitted it closes all its connections for good.
+  from a peer that has never admitted it closes all its connections permanently.
 - The frames between `peer_connected` and `peer_disconnected` are a prefix of the frames that the
   other end sent between the same two events: in order, without gaps or duplicates.  The last frames
   may be lost, because nothing is sent twice.

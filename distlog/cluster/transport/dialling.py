@@ -117,14 +117,14 @@ class Dialler:
             self._overdue.cancel()
 
     def abandon(self) -> None:
-        """Stop for good, and cancel the running dials."""
+        """Stop permanently, and cancel the running dials."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
         self._tasks.cancel()
 
     async def close(self) -> None:
-        """Stop for good, and wait for the end of the running dials."""
+        """Stop permanently, and wait for the end of the running dials."""
         self.abandon()
         await self._tasks.wait()
 

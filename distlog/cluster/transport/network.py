@@ -608,7 +608,7 @@ class PeerNetwork:
             copies.append(alive.copy)
 
     def _withdraw_if_copy(self, stream: Stream, refusal: Refused) -> None:
-        """Leave all peers for good if one of them has proved that this process is a copy.
+        """Leave all peers permanently if one of them has proved that this process is a copy.
 
         A restarted peer forgets its proof, so it could admit the copy and refuse the original.  And
         two copies that find each other can be a majority.

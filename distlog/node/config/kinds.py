@@ -125,7 +125,7 @@ def parse_peers(value: object) -> dict[str, Address]:
         if not equals:
             raise ValueError(f"must be ID=HOST:PEERPORT,... and {node_id!r} has no '='")
         if parse_node_id(node_id) in peers:
-            raise ValueError(f"names {node_id} twice")
+            raise ValueError(f"lists {node_id} twice")
         peers[node_id] = parse_address(address)
     if len(set(peers.values())) != len(peers):
         raise ValueError("gives two nodes the same address")

@@ -226,7 +226,7 @@ def _check_kafka(config: ServeConfig, given: Iterable[str]) -> None:
             raise ConfigurationInvalid("--kafka-advertise", f"clients cannot connect to {each}")
     for each in listen:
         if each.port and listen.count(each) > 1:
-            raise ConfigurationInvalid("--kafka-listen", f"names {each} twice")
+            raise ConfigurationInvalid("--kafka-listen", f"lists {each} twice")
         if each.is_wildcard and not (advertise or config.advertise):
             problem = f"is required because clients cannot connect to --kafka-listen {each}"
             raise ConfigurationInvalid("--kafka-advertise", problem)
@@ -325,7 +325,7 @@ def _check_shard(config: ServeConfig) -> None:
     for address in config.first_shard or ():
         if address in own:
             problem = (
-                f"names {address}, which another flag gives to shard {shard}: name the peer "
+                f"lists {address}, which another flag gives to shard {shard}: list the peer "
                 f"addresses of shard 0 here, and only addresses of shard {shard} in --listen, "
                 "--peer-listen, --peers and --join"
             )
@@ -406,7 +406,7 @@ def _check_tls(config: ServeConfig, given: Iterable[str]) -> None:
     if missing and named:
         problem = (
             f"is required with --{named[0].replace('_', '-')}: a node needs a certificate, its "
-            "key, and trusted authorities"
+            "key, and trusted CAs"
         )
         raise ConfigurationInvalid(missing[0], problem)
     if named and config.insecure:
@@ -417,7 +417,7 @@ def _check_tls(config: ServeConfig, given: Iterable[str]) -> None:
         raise ConfigurationInvalid("--http-open", problem)
     if config.tls_peer_name == "any" and config.tls_peer_ca is None:
         problem = (
-            "any would accept every client as a node: give --tls-peer-ca, an authority that signs "
+            "any would accept every client as a node: give --tls-peer-ca, a CA that signs "
             "only nodes"
         )
         raise ConfigurationInvalid("--tls-peer-name", problem)

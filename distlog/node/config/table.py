@@ -152,8 +152,8 @@ class ServeConfig:
     http_open: bool = setting(
         SWITCH,
         False,
-        "with --tls-cert: serve all of /metrics and /status to everybody, whatever the rules say; "
-        "/livez and /readyz never need a certificate",
+        "with --tls-cert: serve all of /metrics and /status to everybody, whatever the ACL rules "
+        "say; /livez and /readyz never need a certificate",
     )
     console_listen: Address | None = setting(  # noqa: RUF009 (its values are immutable)
         ADDRESS_OR_NONE,
@@ -171,7 +171,7 @@ class ServeConfig:
         derived="none",
     )
     console_read_only: bool = setting(
-        SWITCH, False, "refuse every change at the console's port, whatever the rules allow"
+        SWITCH, False, "refuse every change at the console's port, whatever the ACL rules allow"
     )
     console_client_certificates: str | None = setting(
         one_of(REQUIRED, OPTIONAL),
@@ -284,7 +284,7 @@ class ServeConfig:
     leave_on_stop: bool = setting(
         SWITCH,
         False,
-        "when the node stops, remove it from the cluster for good; its data directory cannot be "
+        "when the node stops, remove it from the cluster permanently; its data directory cannot be "
         "used again",
     )
     discovery: DiscoveryChoice = setting(  # noqa: RUF009 (its values are immutable)
@@ -345,14 +345,13 @@ class ServeConfig:
     tls_ca: str | None = setting(
         FILE,
         None,
-        "certificates in PEM of the authorities that sign clients, and nodes unless there is a "
-        "--tls-peer-ca",
+        "CA certificates (PEM) that sign clients, and nodes unless there is a --tls-peer-ca",
         derived="none",
     )
     tls_peer_ca: str | None = setting(
         FILE,
         None,
-        "certificates in PEM of the authorities that sign only nodes",
+        "CA certificates (PEM) that sign only nodes",
         derived="--tls-ca",
     )
     tls_peer_name: str = setting(
@@ -371,8 +370,8 @@ class ServeConfig:
     allow_anonymous: bool = setting(
         SWITCH,
         False,
-        "with --tls-cert and no rules: let clients with neither a certificate nor a password do "
-        "everything",
+        "with --tls-cert and no ACL rules: let clients with neither a certificate nor a password "
+        "do everything",
     )
     insecure_passwords: bool = setting(
         SWITCH,
@@ -383,8 +382,9 @@ class ServeConfig:
     relay_calls: bool = setting(
         SWITCH,
         True,
-        "relay gRPC calls to the member that a client names, and serve calls that other members "
-        "relay. false: clients must reach this node directly, and reach no other through it",
+        "relay gRPC calls to the member that a client specifies, and serve calls that other "
+        "members relay. false: clients must reach this node directly, and reach no other through "
+        "it",
     )
     oidc_issuer: str | None = setting(
         URL,
@@ -413,20 +413,20 @@ class ServeConfig:
     oidc_ca: str | None = setting(
         FILE,
         None,
-        "certificates in PEM of the authorities that sign the issuer's HTTPS certificate",
+        "CA certificates (PEM) that sign the issuer's HTTPS certificate",
         derived="those of the system",
     )
     oidc_token_file: str | None = setting(
         FILE,
         None,
         "token with which the node fetches the keys, as Kubernetes requires; read for each fetch",
-        derived="none: no login at the issuer",
+        derived="none: no sign-in at the issuer",
     )
-    oidc_subject_claim: str = setting(TEXT, "sub", "claim that gives the subject oidc:NAME")
+    oidc_subject_claim: str = setting(TEXT, "sub", "claim that gives the principal oidc:NAME")
     oidc_groups_claim: str = setting(
         TEXT,
         "groups",
-        "claim that gives the subjects oidc-group:NAME. Dots lead into objects, as in "
+        "claim that gives the principals oidc-group:NAME. Dots lead into objects, as in "
         "realm_access.roles",
     )
     record_size_max: int = setting(
@@ -504,8 +504,8 @@ class ServeConfig:
     default_shards: str = setting(
         SHARDS,
         "0",
-        "shards that store a new topic, unless its creator names some; the same on every node of "
-        "shard 0",
+        "shards that store a new topic, unless its creator specifies some; the same on every node "
+        "of shard 0",
     )
     default_retention_size: int = setting(
         KEPT_SIZE,
@@ -579,35 +579,35 @@ class ServeConfig:
     acl_policy: str | None = setting(
         FILE,
         None,
-        "file with the rules of who may do what; the same on every node. The node reloads it "
+        "file with the ACL rules; the same on every node. The node reloads it "
         "when it changes, and at SIGHUP",
-        derived="none: the rules that `distlog acl` manages",
+        derived="none: the ACL rules that `distlog acl` manages",
     )
     acl_model: str | None = setting(
         FILE,
         None,
         "Casbin model for --acl-policy",
-        derived="none: subjects, roles, topic patterns",
+        derived="none: principals, roles, topic patterns",
     )
     acl_replicated: bool = setting(
         SWITCH,
         False,
-        "deny every request until this node has received the rules of `distlog acl` from the "
+        "deny every request until this node has received the ACL rules of `distlog acl` from the "
         "leader",
         derived="true with --tls-cert and without --acl-policy, otherwise false",
     )
     acl_administrators: tuple[str, ...] = setting(
         NAMES,
         (),
-        "subjects that may do everything on this node, whatever the rules say. Use it if you "
+        "principals that may do everything on this node, whatever the ACL rules say. Use it if you "
         "have locked yourself out",
         derived="none",
     )
     acl_administrators_password_file: str | None = setting(
         FILE,
         None,
-        "file with a password with which the subjects of --acl-administrators log in at this "
-        "node, instead of their own",
+        "file with a password with which the principals of --acl-administrators authenticate at "
+        "this node, instead of their own",
         derived="none",
     )
     audit_log: str | None = setting(

@@ -6,7 +6,7 @@
     known_peers     the other nodes: their hellos, their addresses, and which of them may connect
     node_discovery  connects the discovery backend with the node
     discovered      what the backend sees, for both `known_peers` and `node_discovery`
-    leaving         removes the node from its cluster for good
+    leaving         removes the node from its cluster permanently
     member_calls    the gRPC calls of a joining or leaving node to the members
 
 Only `cluster.replica` changes the members, by journal entries.

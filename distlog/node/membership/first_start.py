@@ -70,7 +70,7 @@ async def require_unclaimed(
     try:
         await network.start()
     except AddressUnavailable:
-        # A single node needs no peer port.  Any other node fails when it opens the port for good.
+        # A single node needs no peer port.  Any other node fails when it opens the port to serve.
         return
     wait_s = WAIT_FACTOR * settings.peer_limits.redial_delay_max_s
     logger.info("listening for an existing cluster before forming one wait_s=%g", wait_s)

@@ -37,7 +37,7 @@ OLD_COPY = (
     "its place), so it must not vote: stop it, remove the member (distlog cluster remove), and "
     "start it with an empty data directory and --join"
 )
-NO_MEMBER = "it is not one of the nodes named in --peers, no member, and does not ask to --join"
+NO_MEMBER = "it is not one of the nodes listed in --peers, no member, and does not ask to --join"
 WAITS = "this node waits to join a cluster"
 # A new or joining member gets these refusals from nodes that do not know it yet.
 TRANSIENT_REFUSALS = (NO_MEMBER, WAITS)
@@ -332,7 +332,7 @@ class Agreement:
         if self._silent and not self.proposal.is_agreed:
             return (
                 f"an answer from {', '.join(self._silent)}, where a cluster may exist already "
-                "(start each node there; if it is gone for good, remove it from --join, "
+                "(start each node there; if it is permanently gone, remove it from --join, "
                 "--serf-join, Serf or DNS)"
             )
         if not self.proposal.voters:

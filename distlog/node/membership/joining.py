@@ -168,7 +168,7 @@ class JoinProcess:
             is_same_shard = found.shard == self._settings.shard
             if is_same_shard and found.cluster_id not in ("", own_id, last_id):
                 logger.warning(
-                    "--join names a node of another cluster: stop the nodes of the wrong one, "
+                    "--join lists a node of another cluster: stop the nodes of the wrong one, "
                     "and move their data directories away address=%s:%d its_cluster=%s "
                     "own_cluster=%s",
                     *address,

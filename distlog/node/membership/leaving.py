@@ -1,4 +1,4 @@
-"""Removes a node from its cluster for good.
+"""Removes a node from its cluster permanently.
 
     transfer leadership, if this node leads -> ask the leader to remove this node -> committed
     -> discovery tells the others that it has left -> `left` is done, and the node stops
@@ -66,7 +66,7 @@ class LeaveProcess:
         self._turn = 0
 
     async def leave(self, timeout_s: float = TIMEOUT_S) -> None:
-        """Remove this node from the cluster for good.
+        """Remove this node from the cluster permanently.
 
         After any error the node keeps running, and the caller can try again.  OutcomeUnknown means
         that the node may have been removed.  With the other errors it is still a member:

@@ -189,7 +189,7 @@ class NodeDiscovery:
         await backend.start()
 
     async def leave(self) -> None:
-        """Tell the others that this node leaves for good."""
+        """Tell the others that this node leaves permanently."""
         if self.backend is not None:
             await self.backend.leave()
 

@@ -91,7 +91,7 @@ CHAPTERS = (
             ),
             _gauge(
                 "certificate_authority_expiry_timestamp_seconds",
-                "When the first trusted authority expires, in seconds since the Unix epoch. "
+                "When the first trusted CA expires, in seconds since the Unix epoch. "
                 "Absent without TLS.",
             ),
             _gauge(
@@ -116,20 +116,20 @@ CHAPTERS = (
             ),
             _counter(
                 "authorization_decisions",
-                "Requests that the access rules allowed or denied. Without rules, only "
+                "Requests that the ACL rules allowed or denied. Without rules, only "
                 "administrative requests and streams are checked.",
                 "action",
                 "outcome",
             ),
             _gauge(
                 "names_withheld",
-                "1 if this page lacks the metrics with the labels topic, group or subject, because "
+                "1 if this page omits the metrics with the labels topic, group or subject, because "
                 "the scraper may not describe the cluster.",
             ),
             _counter(
                 "logins",
-                "Logins with a password or a token: accepted; refused, because it was wrong; "
-                "unanswered, because the node could not check it.",
+                "Authentications with a password or a token: accepted; refused, because it was "
+                "wrong; unanswered, because the node could not check it.",
                 "outcome",
             ),
             _gauge(
@@ -253,9 +253,10 @@ CHAPTERS = (
             _counter(
                 "kafka_disconnections",
                 "Connections that the node has closed: too_many, malformed, late (an incomplete "
-                "request or login), unread (answers), login (an invalid one, or the node cannot "
-                "check it now), logged_out (the user was removed), no_room (to keep the order "
-                "after a refused batch) or no_state (the node cannot list the brokers or topics).",
+                "request or authentication), unread (answers), login (invalid credentials, or the "
+                "node cannot check them now), logged_out (the user was removed), no_room (to keep "
+                "the order after a refused batch) or no_state (the node cannot list the brokers or "
+                "topics).",
                 "reason",
             ),
             _gauge("kafka_unread_bytes", "Bytes of answers that are unfinished or unread."),
@@ -272,8 +273,8 @@ CHAPTERS = (
             _gauge("kafka_fetch_sessions_max_bytes", "The limit of kafka_fetch_sessions_bytes."),
             _counter(
                 "kafka_fetch_sessions_dropped",
-                "Fetch sessions that were evicted or not kept at the limit. Their consumers go "
-                "on, and cost more CPU time.",
+                "Fetch sessions that were evicted or not kept at the limit. Their consumers "
+                "continue, and cost more CPU time.",
             ),
         ),
     ),
@@ -282,8 +283,8 @@ CHAPTERS = (
         (
             _counter(
                 "appended_records",
-                "Records written to the logs of this node, including repeated writes after a "
-                "start.",
+                "Records written to the logs of this node, including records that are written "
+                "again after a start.",
             ),
             _counter("appended_bytes", "Stored bytes of these records."),
             _counter("appended_batches", "Batches of these."),
@@ -377,7 +378,7 @@ CHAPTERS = (
             ),
             _counter(
                 "group_deletions",
-                "Groups without members that the cluster deleted by itself: `expired` or "
+                "Groups without members that the cluster deleted automatically: `expired` or "
                 "`evicted` with their offsets, or `unused` without any.",
                 "cause",
             ),
@@ -557,13 +558,13 @@ CHAPTERS = (
             _counter("member_disconnections", "Lost connections to the member.", "member"),
             _gauge(
                 "cluster_level",
-                "The formats that the members write. It rises by itself once all members of all "
-                "shards are upgraded.",
+                "The cluster format level: the formats that the members write. It rises "
+                "automatically once all members of all shards are upgraded.",
             ),
             _gauge(
                 "member_level_max",
-                "The highest cluster level that the version of a member supports, while this "
-                "node is connected to it.",
+                "The highest cluster format level that the version of a member supports, while "
+                "this node is connected to it.",
                 "member",
             ),
             _gauge(
@@ -601,7 +602,8 @@ CHAPTERS = (
             ),
             _gauge(
                 "storage_full",
-                "Whether the node refuses writes because it lacks disk space or file descriptors.",
+                "Whether the node refuses writes because it is out of disk space or file "
+                "descriptors.",
             ),
             _gauge(
                 "reserve_bytes",
@@ -679,7 +681,7 @@ CHAPTERS = (
             _gauge("backups_running", "Backups that read from this node now."),
             _gauge(
                 "backup_timestamp_seconds",
-                "The instant of the newest backup that was completed from this node since it "
+                "The point in time of the newest backup that was completed from this node since it "
                 "started, as Unix time; 0 if there is none.",
             ),
         ),
@@ -783,7 +785,7 @@ CHAPTERS = (
             ),
             _gauge(
                 "shard_rights_behind",
-                "Whether a shard lacks a change of the users or the rules.",
+                "Whether a shard is missing a change of the users or the ACL rules.",
                 "shard",
             ),
             _gauge(

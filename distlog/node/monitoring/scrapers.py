@@ -51,7 +51,7 @@ class Scrapers:
         if self._throttle.allows(self._clock.monotonic()):
             logger.warning(
                 "a scraper gets no metrics of topics, groups and clients: if it needs them, run "
-                "`distlog acl add SUBJECT describe 'cluster:*'`, and let no rule deny it "
+                "`distlog acl add SUBJECT describe 'cluster:*'`, and let no ACL rule deny it "
                 "`describe` subject=%s",
                 subject or "anonymous",
             )

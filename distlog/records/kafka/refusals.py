@@ -76,13 +76,13 @@ class BatchFormatUnsupported(BatchRefused):
 
 @dataclass(eq=False)
 class TransactionalIdMissing(BatchRefused):
-    """The batch belongs to a transaction, but its request names no transactional id.
+    """The batch belongs to a transaction, but its request has no transactional id.
 
     Clients end the transaction with a fatal error.
     """
 
     reason = "KAFKA_TRANSACTIONAL_ID_MISSING"
-    text = "the record batch belongs to a transaction, but its request names no transactional id"
+    text = "the record batch belongs to a transaction, but its request has no transactional id"
     kafka_error = 53
 
 

@@ -155,7 +155,9 @@ class _Checker(library.ReaderWriterCompatibilityChecker):
                 if (written := library.lookup_writer_field(writer, field)) is not None:
                     yield from self.explain(field.type, written.type, inner)
                 elif not field.has_default:
-                    reason = "the writer lacks this field, and the reader has no default for it"
+                    reason = (
+                        "the writer does not have this field, and the reader has no default for it"
+                    )
                     yield Incompatibility(inner, reason)
         elif reader.type == "array":
             yield from self.explain(reader.items, writer.items, f"{path}[]")
@@ -163,7 +165,9 @@ class _Checker(library.ReaderWriterCompatibilityChecker):
             yield from self.explain(reader.values, writer.values, f"{path}[]")
         elif reader.type == "enum":
             lacking = ", ".join(sorted(set(writer.symbols) - set(reader.symbols)))
-            yield Incompatibility(path, f"the reader's enum lacks {lacking}, and has no default")
+            yield Incompatibility(
+                path, f"the reader's enum is missing {lacking}, and has no default"
+            )
         else:
             reason = f"the writer has {writer.size} bytes, and the reader {reader.size}"
             yield Incompatibility(path, reason)

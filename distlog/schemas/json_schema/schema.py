@@ -154,6 +154,6 @@ def _check_references(root: Part) -> None:
                 waiting.append(part.target())
                 continue
             raise invalid_schema(
-                f"$ref {part.keywords['$ref']!r} names no schema: correct it, or add a reference "
-                "with this name"
+                f"$ref {part.keywords['$ref']!r} refers to no schema: correct it, or add a "
+                "reference with this name"
             )

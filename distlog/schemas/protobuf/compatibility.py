@@ -60,7 +60,7 @@ class _Comparison:
             if writer.GetOptions().map_entry:
                 continue
             if writer.name not in readers:
-                yield Incompatibility(writer.full_name, "the reader lacks this message")
+                yield Incompatibility(writer.full_name, "the reader does not have this message")
                 continue
             reader = readers[writer.name]
             yield from self._fields(reader, writer)
@@ -118,7 +118,7 @@ class _Comparison:
             ):
                 yield Incompatibility(
                     reader.full_name,
-                    "the reader requires it, and its enum lacks values of the writer",
+                    "the reader requires it, and its enum is missing values of the writer",
                 )
 
 

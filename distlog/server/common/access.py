@@ -43,9 +43,9 @@ class PolicyChanges:
         if self._authorizer.lacks_file:
             # An empty list would say that the cluster is open.
             problem = (
-                "a policy file protects this cluster, and this node lacks it: restart the node "
-                "with --acl-policy, run `distlog acl add`, or open the cluster with "
-                "`distlog acl remove --open`"
+                "a policy file protects this cluster, and this node does not have it: restart the "
+                "node with --acl-policy, run `distlog acl add`, or open the cluster with `distlog "
+                "acl remove --open`"
             )
             raise InvalidRequest(field="policy", problem=problem)
         return self._policy.current
@@ -98,7 +98,7 @@ class PolicyChanges:
         if changed.is_allowed(subject, Action.ADMINISTER, ANY, aliases):
             return
         who = subject or "a caller without a certificate, as this one,"
-        remedy = f"let that subject administer {ANY} as well"
+        remedy = f"let that principal administer {ANY} as well"
         if denial := changed.denial(subject, Action.ADMINISTER, ANY, aliases):
             remedy = f"keep it out of the denial `{', '.join(denial.row)}`"
         problem = (

@@ -51,12 +51,12 @@ OPEN_WARNING = (
 )
 PROTECT_PAUSE_S = 0.5
 FILE_MISSING = (
-    "a policy file protects this cluster, but this node has neither a file nor rules, so it admits "
-    "only --acl-administrators: restart it with --acl-policy "
+    "a policy file protects this cluster, but this node has neither a file nor ACL rules, so it "
+    "admits only --acl-administrators: restart it with --acl-policy "
     "(docs/operate/permissions.md#a-policy-file)"
 )
 TWO_POLICIES = (
-    "the cluster's rules have changed, but this node ignores them for its policy file: give "
+    "the cluster's ACL rules have changed, but this node ignores them for its policy file: give "
     "--acl-policy to all nodes, or to none"
 )
 
@@ -227,9 +227,11 @@ class Authorization:
         subjects = [*self._settings.administrators, *roles, *named]
         warnings = {*subject_warnings(subjects), *quota_warnings(self._quota_entities, roles)}
         if ANY in self._settings.administrators:
-            warnings.add(f"{ANY} in --acl-administrators is not everybody: name each subject")
+            warnings.add(f"{ANY} in --acl-administrators is not everybody: list each principal")
         for warning in sorted(warnings - self._name_warnings):
-            logger.warning("a rule, quota or administrator may match nobody problem=%s", warning)
+            logger.warning(
+                "an ACL rule, quota or administrator may match nobody problem=%s", warning
+            )
         self._name_warnings = warnings
 
     def _warn_if_open(self) -> None:

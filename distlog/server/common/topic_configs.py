@@ -439,7 +439,7 @@ MIRROR_CONFIGS: Mapping[str, Config] = {
         MIRROR_BEHIND,
         _matching(ConfigKind.STRING, "[0-9]{1,15} [ -~]{1,500}", "is a time and a short text"),
         None,
-        "Since when the command has failed to copy the things that the text names.",
+        "Since when the command has failed to copy the things that the text lists.",
     ),
     MIRROR_PROMOTED: Config(
         MIRROR_PROMOTED, _long(0), None, "Retention counts older records from this time."

@@ -21,7 +21,7 @@ JSON = "application/json; charset=utf-8"
 # How long a generated page is reused for all requests.
 PAGE_AGE_MAX_S = 0.25
 CERTIFICATE_NEEDED = (
-    "this page needs a client certificate that an authority of --tls-ca has signed; with "
+    "this page needs a client certificate that a CA of --tls-ca has signed; with "
     "--http-open, the node shows it to everybody"
 )
 

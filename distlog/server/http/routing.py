@@ -133,7 +133,7 @@ class Route:
             size_max = limits.records_body_size_max if self.takes_records else limits.body_size_max
             if self.is_public:
                 size_max = limits.login_size_max
-                bodies = Quota("the bytes of a login", size_max)
+                bodies = Quota("the bytes of a login request", size_max)
             arguments["body"] = await body_of(call, self.types["body"], size_max, bodies)
         result = await self.handler(call, **arguments)
         if isinstance(result, Response):
@@ -163,7 +163,7 @@ def _fill_placeholders(
 def _query_of(pairs: list[tuple[str, str]], kind: Any) -> Any:
     values = dict(pairs)
     if len(values) < len(pairs):
-        raise InvalidRequest("query", "repeats a parameter")
+        raise InvalidRequest("query", "has a duplicate parameter")
     try:
         return msgspec.convert(values, kind, strict=False)
     except msgspec.ValidationError as error:

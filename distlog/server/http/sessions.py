@@ -94,7 +94,7 @@ class Sessions:
             if not is_public and not certificate:
                 raise NotAuthenticated("the session has ended: log in again")
         if not (certificate or self._admits_anonymous or is_public):
-            raise NotAuthenticated("this node needs a certificate or a login")
+            raise NotAuthenticated("this node needs a certificate, a password or a token")
         return caller
 
     def is_untrusted(self, caller: Caller) -> bool:

@@ -41,7 +41,7 @@ def explain(error: Exception, kind: Any, *, is_query: bool = False) -> str:
     noun = "parameter" if is_query else "field"
     if field[1] == "missing required" and (missing := _part(declared, field[2])):
         form = _form(missing, is_query=is_query)
-        return f'{name} lacks the {noun} "{field[2]}", which must be {form}'.lstrip()
+        return f'{name} is missing the {noun} "{field[2]}", which must be {form}'.lstrip()
     known = ", ".join(each.encode_name for each in fields)
     unknown = json.dumps(field[2][:QUOTED_LENGTH_MAX], ensure_ascii=False)
     return f"{name} has the unknown {noun} {unknown}: use only {known}".lstrip()

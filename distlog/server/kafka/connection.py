@@ -353,7 +353,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return False
         login = self._caller.login
         if login is not None and (login.is_refused or not api.is_for_login):
-            raise MalformedRequest(f"a {api.name} without the login that was begun")
+            raise MalformedRequest(f"a {api.name} before the authentication has succeeded")
         if self._meters.is_on and not self._throttling.admit(request, frame):
             return False
         self._active_at_s = request.began_at_s
@@ -782,7 +782,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if login.is_refused:
                 self._close()
             else:
-                self._refuse("late", f"its login took more than {self._limits.login_timeout_s:g} s")
+                self._refuse(
+                    "late", f"its authentication took more than {self._limits.login_timeout_s:g} s"
+                )
         elif self._has_outlived_token(caller, now_s):
             # No log line: Java renews its token only before a request, so this is normal for an
             # idle connection.

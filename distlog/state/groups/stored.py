@@ -588,7 +588,7 @@ class GroupTable:
             return None
         problem = (
             f"the topic's consumer groups need {offset_count} offsets for the new partitions, and "
-            f"the table of offsets lacks the room: {MAKE_ROOM}"
+            f"the table of offsets has no room for them: {MAKE_ROOM}"
         )
         return InvalidRequest("partition_count", problem)
 

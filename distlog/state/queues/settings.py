@@ -53,7 +53,7 @@ class QueueSettings:
     may_renew: bool
     session_ms: int
     heartbeat_ms: int
-    # While this is "", a record that has failed for good stays unfinished, unless it `discards`.
+    # While this is "", a record that has permanently failed stays unfinished, unless it `discards`.
     dead_letter_topic: str
     # Whether a dead letter has the key and the value of its record.
     copies_records: bool
@@ -66,7 +66,7 @@ class QueueSettings:
     is_ordered: bool = False
     # Whether the queue hands out no records.
     is_paused: bool = False
-    # Whether a record that has failed for good is only counted.
+    # Whether a record that has permanently failed is only counted.
     discards: bool = False
     # Whether each topic has its own dead letters.  No rejection then discards a record.
     has_letters_per_topic: bool = False

@@ -128,7 +128,7 @@ class JournalSync:
         if not self.lacks_space:
             logger.warning(
                 "the journal cannot be written: free space on its disk, or raise the limit of "
-                "open files; the node retries by itself problem=%s",
+                "open files; the node retries automatically problem=%s",
                 error,
             )
         self.lacks_space = True

@@ -48,7 +48,7 @@ async def test_failed_result_keeps_no_dropped_member(cluster):
             assert (await anext(client.consume(group="g"))).offset == 0
 
 
-@pytest.mark.parametrize("state", ["dropped", "in block", "passed on", "other task", "in work"])
+@pytest.mark.parametrize("state", ["dropped", "in block", "passed on", "other task", "in flight"])
 @one_node
 async def test_ctrl_c_gives_back_only_the_job_in_work(cluster, *, state, monkeypatch):
     async with client_of(cluster) as client:
@@ -66,4 +66,4 @@ async def test_ctrl_c_gives_back_only_the_job_in_work(cluster, *, state, monkeyp
         await asyncio.sleep(1)
         async with client.queue(group="g") as other:
             attempts = [job.attempt for job in await other.take(1, timeout_s=2)]
-        assert attempts == ([1] if state == "in work" else [])
+        assert attempts == ([1] if state == "in flight" else [])

@@ -327,12 +327,14 @@ async def test_restarted_follower_is_ready_only_with_its_index(cluster, *, monke
         follower.crash()
         await cluster.restart_all()
         await asyncio.sleep(3)
-        assert follower.log.readiness().text.endswith("the key indexes still lack 20 records")
+        assert follower.log.readiness().text.endswith(
+            "the key indexes are still missing 20 records"
+        )
         assert not follower.log.readiness().is_ready
         assert (await client.read("t", 0, prefer=follower.address, local=True)).key == b"k"
         name = TopicPartition("t", 0)
         reads = follower.log.key_reads
-        with pytest.raises(NoLeader, match="still lacks 20 records"):
+        with pytest.raises(NoLeader, match="is still missing 20 records"):
             await reads.last_record(name, b"k", reads.limit([name], 1))
         may_index.set()
         await cluster.wait_until(lambda: follower.log.readiness().is_ready, "the index")

@@ -254,7 +254,7 @@ async def test_leave_result_is_true_despite_crashes(
 
 @run_by(simulated, **ALIKE)
 async def test_uncommitted_removal_is_not_reported_as_done(cluster: SimulatedCluster) -> None:
-    """A removal may be lost with the leader, so the node must not stop for good too early.
+    """A removal may be lost with the leader, so the node must not stop permanently too early.
 
     The node would take its acknowledged records with it.
     """

@@ -128,7 +128,7 @@ def test_waiting_machines_say_what_to_do(
         await asyncio.sleep(2 * SPARES_WAIT_S)
         assert cluster_ids(cluster) == {""}
         advice = (
-            "where a cluster may exist already (start each node there; if it is gone for good, "
+            "where a cluster may exist already (start each node there; if it is permanently gone, "
             "remove it from --join"
         )
         assert caplog.text.count(f"{silent}, {advice}") >= 4

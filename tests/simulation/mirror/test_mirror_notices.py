@@ -120,7 +120,7 @@ async def test_nodes_hear_what_stays_behind(sites, *, missing):
     since_ms = sites.clock.wall_ms() - 31 * MINUTE_MS
     await sites.client.configure_topic("a", configs={MIRROR_BEHIND: f"{since_ms} anything"})
     await sites.run(16)
-    assert mirror_problems(log).endswith(f"incomplete for 31 minutes, and lacks {missing}")
+    assert mirror_problems(log).endswith(f"incomplete for 31 minutes, and is missing {missing}")
     assert min(synced_times_ms(log).values()) == since_ms
     sites.source.by_name.pop("wide", None)
     sites.source.positions.clear()

@@ -126,7 +126,7 @@ async def test_move_outlasts_its_command_and_the_leader(shards, *, capsys):
         with held(MovePhase.COPYING):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(run_command(client, "topic move t --to 0"), 2)
-            assert "the move goes on" in capsys.readouterr().err
+            assert "the move continues" in capsys.readouterr().err
             repeated = asyncio.create_task(run_command(client, "topic move t --to 0 --rate 1MiB/s"))
             await asyncio.sleep(2)
             assert (await listed(client)).endswith("t 0 1 0 copying - 1.0 MiB/s")

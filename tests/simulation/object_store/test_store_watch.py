@@ -53,7 +53,7 @@ def test_first_segment_avoids_an_empty_mount_point(is_follower):
         await (await wait_for_leader(cluster)).admin.transfer_leadership(chosen.name)
         await asyncio.sleep(1)
         log = await wait_for_leader(cluster)
-        assert "lacks this cluster's mark" in log.archiver.problem
+        assert "is missing this cluster's mark" in log.archiver.problem
         await put(log, *range(10))
         await asyncio.sleep(SETTLE_S)
         assert list(store.list("")) == []

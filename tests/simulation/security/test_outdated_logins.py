@@ -55,7 +55,7 @@ async def test_stale_follower_refuses_logins_and_reads_until_it_catches_up(
     assert await console.ask("GET", "/v1/topics", console.cookie) == 200
     assert log.readiness().is_ready
     await asyncio.sleep(3)
-    assert "refuses logins and reads" in log.readiness().text
+    assert "refuses authentication and reads" in log.readiness().text
     assert not log.readiness().is_ready
     assert await console.log_in("bob") == 503
     for login in (basic("alice"), basic("rescue"), console.cookie, {}):

@@ -111,7 +111,7 @@ def test_backup_without_a_shard_is_incomplete(instants, backups, down):
     pruned = json.loads(backups.run(0, "backup", "prune", "--keep", "1", "--json"))
     assert pruned["kept"] == [complete.name, newest.name]
     refusal = backups.restore(1, "--shard", str(down))
-    assert f"lacks shard {down}" in refusal
+    assert f"is missing shard {down}" in refusal
     assert f"--backup {complete.name}" in refusal
     assert f"distlog shard replace {down}" in refusal
     saved = ("--shard", str(1 - down))

@@ -44,7 +44,7 @@ async def test_deleted_queue_stays_deleted(shards, *, topics):
     await first.queue_admin.delete("q", *topics)
     await recover(shards[0], saved)
     effects = await replace(shards, 0)
-    assert ("lacks, of: q in jobs." if topics else "metadata lacks: q.") in effects
+    assert ("metadata, of: q in jobs." if topics else "cluster metadata: q.") in effects
     assert ("q" in state_of(shards[0]).queues.by_name) == bool(topics)
     await require_same_metadata(shards)
     assert await drained(shards) == [b"a", b"a"]

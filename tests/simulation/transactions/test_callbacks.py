@@ -83,7 +83,7 @@ async def test_commit_omits_inputs_that_the_loop_passes_after_the_block(cluster,
 
     async def require_written_slowly(results):
         await other.produce("t", b"passed", partition=0)
-        await other.produce("t", b"in work", partition=0)
+        await other.produce("t", b"in flight", partition=0)
         await has_passed.wait()
         return await require_written(results)
 
@@ -99,14 +99,14 @@ async def test_commit_omits_inputs_that_the_loop_passes_after_the_block(cluster,
         client_of(cluster) as other,
         sharing_member(client, other, save) as records,
     ):
-        while (await anext(records)).value != b"in work":
+        while (await anext(records)).value != b"in flight":
             pass
         has_passed.set()
         await has_saved.wait()
         assert (await other.describe_group("g")).partitions[0].offset == 1
 
 
-@pytest.mark.parametrize("loop_has", ["an input in work", "a passed input", "nothing"])
+@pytest.mark.parametrize("loop_has", ["an input in flight", "a passed input", "nothing"])
 @run_by(simulated, ("a",))
 async def test_failure_ends_a_consumer_whose_loop_has_other_inputs(cluster, *, loop_has):
     has_begun = asyncio.Event()
@@ -140,10 +140,10 @@ async def test_failure_ends_a_consumer_whose_loop_has_other_inputs(cluster, *, l
         if loop_has == "nothing":
             assert (await request).value == b"collected"
             return
-        with pytest.raises(InvalidRequest, match="two results"):
+        with pytest.raises(InvalidRequest, match="two outputs"):
             async with client.transaction(records) as transaction:
                 transaction.produce("out", b"later")
-        with pytest.raises(InvalidRequest, match="two results"):
+        with pytest.raises(InvalidRequest, match="two outputs"):
             await (request if loop_has == "a passed input" else anext(records))
 
 
@@ -171,7 +171,7 @@ async def test_input_that_the_loop_passes_during_the_block_is_not_committed(clus
         request = asyncio.create_task(anext(records))
         await asyncio.sleep(1)
         may_end.set()
-        with pytest.raises(InvalidRequest, match="two results"):
+        with pytest.raises(InvalidRequest, match="two outputs"):
             await request
         assert not (await other.describe_group("g")).partitions[0].offset
         assert [record async for record in other.consume("out", end="latest")] == []

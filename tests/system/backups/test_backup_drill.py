@@ -215,7 +215,7 @@ def test_salvaged_cluster_serves_clients_and_notices_old_nodes(
         return len(list(old["n1"].data_dir.rglob("0*.log"))) == 2
 
     async def has_warned() -> bool:
-        return "--join names a node of another cluster" in node.says()
+        return "--join lists a node of another cluster" in node.says()
 
     async def story() -> None:
         old.start()

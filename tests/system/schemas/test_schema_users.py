@@ -104,7 +104,7 @@ async def test_async_client_decodes_keys_and_tombstones(node):
         async with client.consume("table", end="latest") as records:
             (found,) = [each async for each in records]
         assert (await client.decode(found, key=True), await client.decode(found)) == (5, None)
-        with pytest.raises(SchemaMismatch, match="names no schema"):
+        with pytest.raises(SchemaMismatch, match="refers to no schema"):
             await client.decode(b"plain")
 
 
@@ -190,7 +190,7 @@ def test_check_names_the_field(node, log, tmp_path, capsys):
     log.register_schema("checked", json.dumps(record()))
     (file := tmp_path / "a.avsc").write_text(json.dumps(record(a="int")))
     assert schema.run(arguments(schema, node, "check", "checked", file)) == 1
-    assert "R.a: the writer lacks this field" in capsys.readouterr().err
+    assert "R.a: the writer does not have this field" in capsys.readouterr().err
     for words in (
         ("configure", "checked", "--compatibility", "forward"),
         ("check", "checked", file),

@@ -62,7 +62,7 @@ def main():
         SyncClient().produce(b"new")
         assert isinstance(failure_of(connect(user="alice", password="wrong")), NotAuthenticated)
         stranger = connect(credentials=tls_credentials("other.pem"), timeout_s=2)
-        assert "not signed by an authority" in str(failure_of(stranger))
+        assert "not signed by a CA" in str(failure_of(stranger))
 
     def write_without_files():
         """A server's workers often run as a user who cannot read the key."""

@@ -99,7 +99,7 @@ def test_denials_hold_everywhere(make_cluster, tmp_path, capsys):
         check_ports(node, pki)
     finally:
         restored.close()
-    assert "the rule `p, alice, pay, deny-consume` denies it" in capsys.readouterr().err
+    assert "the ACL rule `p, alice, pay, deny-consume` denies it" in capsys.readouterr().err
 
 
 def test_policy_file_denies(make_cluster, tmp_path):

@@ -15,7 +15,7 @@ from tests.support.process_cluster import ProcessCluster, tls_flags, until
 
 ALLOWING = "p, admin, *, *\np, alice, topic:*, consume\n"
 DENYING = "p, alice, pay, deny-consume\n"
-MISSING = "lacks the policy file"
+MISSING = "does not have the policy file"
 
 
 class Operator:
@@ -90,7 +90,7 @@ def test_node_without_the_file_admits_only_administrators(make_cluster, tmp_path
     operator = Operator(tmp_path, capsys, cluster, restored)
     cluster["n1"].arguments += ["--acl-policy", str(operator.policy)]
     cluster.start()
-    wait_for_log(cluster["n2"], "has neither a file nor rules")
+    wait_for_log(cluster["n2"], "has neither a file nor ACL rules")
     code, output = operator.run("admin", cluster["n1"], "doctor")
     assert code != 0
     assert "n2 admits only its administrators" in output
@@ -113,7 +113,7 @@ def test_node_without_the_file_admits_only_administrators(make_cluster, tmp_path
         operator.check_other_ports(node)
         assert MISSING in operator.run("alice", node, "consume", "--topic", "pay")[1]
         assert MISSING in operator.run("alice", node, "acl", "remove", "--open")[1]
-        assert "this node lacks it" in operator.run("admin", node, "acl", "list")[1]
+        assert "this node does not have it" in operator.run("admin", node, "acl", "list")[1]
         assert "n1 admits only its administrators" in operator.run("admin", node, "doctor")[1]
         assert operator.run("admin", node, "acl", "remove", "--open")[0] == 0
         assert "secret" in operator.run("alice", node, "consume", "--topic", "pay")[1]

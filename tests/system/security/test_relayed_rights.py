@@ -139,7 +139,7 @@ async def test_weaker_entry_lends_no_certificate(make_cluster, tmp_path):
         assert (await who(strict, "n3")).subject == "root"
         assert (await who(strict, "n2")).subject == ""
         assert "--client-certificates" in await not_relayed(who(lax, "n1"))
-        assert "n3 trusts an authority" in await not_relayed(who(stranger, "n1"))
+        assert "n3 trusts a CA" in await not_relayed(who(stranger, "n1"))
 
         async def outcomes():
             found = []

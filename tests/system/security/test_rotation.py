@@ -15,7 +15,7 @@ from tests.support.authorities import Pki
 from tests.support.process_cluster import NODE_IDS, until
 from tests.system.commands import running
 
-DROPPED = "an authority is no longer trusted"
+DROPPED = "a CA is no longer trusted"
 
 
 class Rotation:

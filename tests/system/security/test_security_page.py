@@ -136,7 +136,7 @@ class Reader:
     async def lock_out(self) -> None:
         assert LOCKED_OUT not in self.node.says()
         self.distlog("user", "remove", "admin")
-        assert "login refused" in self.distlog("acl", "list", fails=True)
+        assert "authentication failed" in self.distlog("acl", "list", fails=True)
 
         async def warns() -> bool:
             return LOCKED_OUT in self.node.says()
@@ -146,7 +146,7 @@ class Reader:
     def check_policy_file(self) -> None:
         assert self.distlog("user", "list").split() == ["alice", "admin"]
         rescue = ("--user", "rescue", "--password-file", "rescue.password")
-        assert "login refused" in self.distlog("user", "list", *rescue, fails=True)
+        assert "authentication failed" in self.distlog("user", "list", *rescue, fails=True)
         assert "may not" in self.distlog("user", "list", anonymous=True, fails=True)
 
 

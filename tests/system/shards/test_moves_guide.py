@@ -73,7 +73,7 @@ async def test_full_cluster_moves_a_topic_and_retires_a_shard(disks, make_cluste
             command.interrupt()
             interrupted = await command.finish()
         assert interrupted.status == 130
-        assert "the move goes on" in interrupted.errors
+        assert "the move continues" in interrupted.errors
         assert "copying" in await typed("shard moves")
         assert "The move" not in await typed("doctor", status=4)
         assert "distlog backup" in await typed(f"{MOVE} {CONSENT} --rate 0")

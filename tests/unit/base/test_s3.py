@@ -97,7 +97,7 @@ def test_failed_chunks_leave_no_upload():
     ("status", "code", "cause", "remedy"),
     [
         (403, "InvalidAccessKeyId", "credentials", "check AWS_ACCESS_KEY_ID"),
-        (403, "AccessDenied", "credentials", "lacks the permission s3:{action}"),
+        (403, "AccessDenied", "credentials", "does not have the permission s3:{action}"),
         (403, "RequestTimeTooSkewed", "unavailable", "the clock of this machine"),
         (403, "QuotaExceeded", "unavailable", "the store is full"),
         (400, "ExpiredToken", "credentials", "renew AWS_SESSION_TOKEN"),
@@ -315,7 +315,7 @@ def test_own_authority_is_trusted(tmp_path):
     paths = pki.node("n1")
     tls.load_cert_chain(paths.cert, paths.key)
     with S3Double(tls=tls) as server:
-        with pytest.raises(ObjectStoreFailed, match="put its authority into AWS_CA_BUNDLE"):
+        with pytest.raises(ObjectStoreFailed, match="put its CA into AWS_CA_BUNDLE"):
             store_at(server.url).list("")
         store = open_store(server.url, RealDisk(), KEYS | {"AWS_CA_BUNDLE": str(paths.ca)})
         assert list(store.list("")) == []

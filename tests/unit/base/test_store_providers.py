@@ -49,9 +49,9 @@ def error_of(scheme, text, action="get"):
         (AZURE_URL, {TOKEN_VARIABLE: f"{SECRET}=="}, "give only the token"),
         (f"{AZURE_URL}&credentials=machine", {"AZURE_FEDERATED_TOKEN_FILE": "/t"}, "CLIENT_ID"),
         ("gs://logs", {}, f"{FILE_VARIABLE} is not set"),
-        ("gs://logs", {FILE_VARIABLE: json.dumps({"private_key": SECRET * 200})}, "names no file"),
-        ("gs://logs", {FILE_VARIABLE: "/"}, "names no file"),
-        ("gs://logs", {FILE_VARIABLE: __file__}, "names a file without a key"),
+        ("gs://logs", {FILE_VARIABLE: json.dumps({"private_key": SECRET * 200})}, "is not a file"),
+        ("gs://logs", {FILE_VARIABLE: "/"}, "is not a file"),
+        ("gs://logs", {FILE_VARIABLE: __file__}, "is a file without a key"),
     ],
 )
 def test_bad_credentials_fail_before_obstore(url, variables, problem):

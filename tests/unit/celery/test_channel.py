@@ -352,7 +352,7 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path, caplog):
             (tmp_path / name).write_text(issuer.token(name))
         # Any consumer group of this topic could have the waiting tasks trimmed.
         administer("distlog topic create celery.queue.jobs --trim-finished")
-        with pytest.raises(PreconditionFailed, match="lacks Celery's settings") as refused:
+        with pytest.raises(PreconditionFailed, match="does not have Celery's settings") as refused:
             send(connection, 1)
         administer(str(refused.value).split("`")[1])
         send(connection, 2)
@@ -375,7 +375,7 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path, caplog):
         administer("distlog topic configure celery.queue.jobs --set retention.ms=60000")
         JOBS(connection).declare()
         publish = connection.Producer().publish
-        with pytest.raises(PreconditionFailed, match="lacks Celery's settings") as refused:
+        with pytest.raises(PreconditionFailed, match="does not have Celery's settings") as refused:
             publish(3, routing_key="jobs")
         administer(str(refused.value).split("`")[1])
         publish(4, routing_key="jobs")

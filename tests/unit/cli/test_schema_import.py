@@ -224,7 +224,7 @@ def test_only_listed_subjects_of_mirrors_lose_versions():
         plan = await preview_import(client, source)
         assert await mirror_schemas(client, source) == plan
         (note,) = plan.notes
-        assert note.startswith("version 2 of mirror-value (id 2): the source lacks it")
+        assert note.startswith("version 2 of mirror-value (id 2): the source does not have it")
         (warning,) = plan.warnings
         assert all(repr(name) in warning for name in kept)
         deleted = {each.name: each.deleted_versions for each in await client.list_schemas()}

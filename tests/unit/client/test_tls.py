@@ -93,7 +93,7 @@ async def test_next_connection_trusts_renewed_authority(tmp_path):
         serving(new, new.node("n1")) as address,
         connected(address, credentials) as node,
     ):
-        assert "not signed by an authority" in await answer(node)
+        assert "not signed by a CA" in await answer(node)
         old.trust(new)
         assert await answer(node) == "alice"
         replace_files(paths, new.client("bob"))
@@ -220,7 +220,7 @@ async def test_channels_accept_the_same_names(tmp_path):
             for host in valid.split() + invalid.split():
                 async with connected(address, credentials, known_as=host) as node:
                     problem = await answer(node)
-                assert not problem or "does not name the host" in problem
+                assert not problem or "does not list the host" in problem
                 if bool(problem) == (host in valid.split()):
                     wrong.append((name, host))
     assert wrong == []

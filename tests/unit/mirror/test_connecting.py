@@ -120,9 +120,12 @@ async def test_connection_failures_are_told_apart(tmp_path: Path, capfd) -> None
             "requires TLS": (tls.address, {}),
             "does not speak TLS": (plain.address, trusting),
             "untrusted": (tls.address, ALICE),
-            "login was refused": (tls.address, {**trusting, "sasl.password": "hunter2"}),
+            "authentication failed": (tls.address, {**trusting, "sasl.password": "hunter2"}),
             "Java's escapes": (tls.address, {**trusting, "sasl.password": r"hunter2\="}),
-            "takes no SASL": (plain.address, {**ALICE, "security.protocol": "sasl_plaintext"}),
+            "does not accept SASL": (
+                plain.address,
+                {**ALICE, "security.protocol": "sasl_plaintext"},
+            ),
             f"advertises, '{address_of(closed)}'": (plain.address, {}),
         }
         logins = {words: SourceLogin(*case, None) for words, case in cases.items()}

@@ -97,7 +97,7 @@ def test_java_pem_stores_are_translated(read) -> None:
         ("hunter2", "has no properties"),
         ("sasl.password=\nhunter2", "line 2 has no known property"),
         ("my.hunter2==", "line 1 has no known property"),
-        ("sasl.passwordhunter2", "line 1 lacks the ="),
+        ("sasl.passwordhunter2", "line 1 is missing the ="),
         ("securty.protocol: hunter2", "did you mean security.protocol"),
         ("plugin.library.paths=hunter2", "line 1 has no known property"),
         ("\nssl.truststore.location=hunter2.jks", "line 2 .* `keytool -list -rfc"),

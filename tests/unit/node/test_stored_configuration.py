@@ -26,5 +26,5 @@ def test_single_node_on_a_members_directory_needs_another():
 
 def test_other_peers_are_named():
     assert refusal(node_id="n1", peers="n1=127.0.0.1:1,n4=127.0.0.1:2").startswith(
-        "peers: names n1, n4"
+        "peers: lists n1, n4"
     )

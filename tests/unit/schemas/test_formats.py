@@ -82,7 +82,7 @@ def test_map_as_confluent_prints_it_is_a_map():
         ("JSON", '{"properties": {"a": {"type": "text"}}}', "#/properties/a/type"),
         ("JSON", '{"items": [1]}', "#/items: .* is not of type"),
         ("AVRO", json.dumps(record("my-db.R")), "not a valid Avro name"),
-        ("JSON", '{"$ref": "file:///schema.json"}', "names no schema"),
+        ("JSON", '{"$ref": "file:///schema.json"}', "refers to no schema"),
         ("JSON", '{"title": "\\ud800"}', "surrogate"),
         ("PROTOBUF", "message M {\n optional N a = 1; }", 'line 2, column 11: "N" is not defined'),
         ("PROTOBUF", 'import "../in";', "Add a reference"),

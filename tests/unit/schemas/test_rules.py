@@ -61,8 +61,8 @@ AVRO = [
     (decimal(4, 2), decimal(6, 2), OK),
     (decimal(4, 2), decimal(4, 3), "value: the writer's decimal(4, 2) cannot"),
     (["null", decimal(4, 2)], ["null", decimal(3, 2)], "value: the writer's decimal(4, 2) cannot"),
-    (record(), record(a=["null", "int"]), "R.a: the writer lacks this field"),
-    (record(), record(a=enum("A", default="A")), "R.a: the writer lacks this field"),
+    (record(), record(a=["null", "int"]), "R.a: the writer does not have this field"),
+    (record(), record(a=enum("A", default="A")), "R.a: the writer does not have this field"),
     (
         record(a=["null", record("S", b="long")]),
         record(a=["null", record("S", b="int")]),
@@ -70,7 +70,7 @@ AVRO = [
     ),
     (record("Old"), record("New"), "New: the writer's Old cannot be read as New: add"),
     (["null", "int"], "int", "value: the writer's null"),
-    (enum("A", "B"), enum("A"), "E: the reader's enum lacks B"),
+    (enum("A", "B"), enum("A"), "E: the reader's enum is missing B"),
     (FIXED, FIXED | {"size": 3}, "F: the writer has 2 bytes"),
     # In a union, the branch that a reader takes decides.
     (
@@ -80,7 +80,7 @@ AVRO = [
     ),
     ([record("a.R"), record("b.R")], [record("a.R", x=("int", {"default": 1})), record("b.R")], OK),
     (record("b.R"), [record("a.R", x="int"), record("b.R")], OK),
-    (record("c.R"), [record("a.R", x="int"), record("b.R")], "value.x: the writer lacks"),
+    (record("c.R"), [record("a.R", x="int"), record("b.R")], "value.x: the writer does not have"),
     (record("c.R"), [record("a.R"), record("b.R", x="int")], OK),
     (record("A"), [record("A"), record("B", x="int") | {"aliases": ["A"]}], "value.x: the writer"),
     (decimal(4, 2), [decimal(4, 3), "string"], "value: the writer's decimal(4, 2) cannot"),
@@ -149,7 +149,7 @@ PROTOBUF = [
         "oneof o { int32 a = 1; int32 b = 2; }",
         "M.o: the writer can set",
     ),
-    ("message A {}", "", "M.A: the reader lacks this message"),
+    ("message A {}", "", "M.A: the reader does not have this message"),
 ]
 PROTOBUF_FILES = [
     (

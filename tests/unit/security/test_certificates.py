@@ -161,9 +161,9 @@ PROBLEMS: dict[str, tuple[Change, str]] = {
     "of a client": (lambda pki: pki.client("n1"), "--tls-cert: {n1}.pem does not allow serverAuth"),
     "another authority": (
         of_another_authority,
-        "--tls-cert: {n1}.pem is not signed by an authority of --tls-ca",
+        "--tls-cert: {n1}.pem is not signed by a CA of --tls-ca",
     ),
-    "no authority's": (trusts_a_node, "--tls-ca: {n1}.pem has no certificate of an authority"),
+    "no authority's": (trusts_a_node, "--tls-ca: {n1}.pem has no CA certificate"),
     "world-readable key": (
         changed(".key", lambda path: path.chmod(0o644)),
         "--tls-key: every user of this machine can read {n1}.key",

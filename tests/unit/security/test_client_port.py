@@ -152,20 +152,20 @@ async def test_resolved_address_is_verified_by_name(tmp_path: Path) -> None:
         with pytest.raises(Unreachable, match="it does not say yet who it is"):
             await ask_node((LOOPBACK, port), "nodes.example")
         for name in ("", "other.example"):
-            with pytest.raises(Unreachable, match="does not name the host"):
+            with pytest.raises(Unreachable, match="does not list the host"):
                 await ask_node((LOOPBACK, port), name)
 
 
 NODES: dict[str, tuple[Callable[[Pki], Credentials | None], str]] = {
     "another host": (
         lambda pki: pki.credentials(pki.node("n1", hosts=["n1.example"])),
-        "its certificate does not name the host at which it was reached",
+        "its certificate does not list the host at which it was reached",
     ),
     "another authority": (
         lambda pki: (lambda other: other.credentials(other.node("n1")))(
             Pki(pki.directory / "other")
         ),
-        "its certificate is not signed by an authority of --tls-ca",
+        "its certificate is not signed by a CA of --tls-ca",
     ),
     "expired": (expired_node, "has expired"),
     "not yet valid": (

@@ -162,7 +162,7 @@ def test_administrators_are_above_denials():
 )
 def test_somebody_must_stay_able_to_change_the_rules(lines, is_valid):
     problem = policy(*lines).problem
-    assert not problem if is_valid else problem.startswith("nobody could change the rules")
+    assert not problem if is_valid else problem.startswith("nobody could change the ACL rules")
 
 
 @pytest.mark.parametrize(

@@ -131,7 +131,7 @@ def test_empty_policy_allows_all_first_rule_denies() -> None:
 def test_unknown_policy_allows_only_node_admins() -> None:
     authorizer = Authorizer(administrators=("root",))
     assert authorizer.is_allowed("root", Action.ADMINISTER, "*")
-    with pytest.raises(NoLeader, match="does not know the access rules"):
+    with pytest.raises(NoLeader, match="does not know the ACL rules"):
         authorizer.is_allowed("alice", Action.CONSUME, "orders")
 
 

@@ -81,8 +81,8 @@ def test_spreadsheet_and_windows_formats_are_read(tmp_path: Path, text: str | by
         ('p, "root, *, *', "line 1"),
         (b"p, root, *, *\np, \xff, *, *", "line 2 is not UTF-8: save it as UTF-8"),
         ("p, root, *, *\n" + "# \n" * FILE_SIZE_MAX, "larger than"),
-        ("", "has no rule"),
-        ("# all are gone\n\n", "has no rule"),
+        ("", "has no ACL rule"),
+        ("# all are gone\n\n", "has no ACL rule"),
     ],
 )
 def test_unusable_file_is_refused_with_reason(
@@ -162,7 +162,7 @@ def test_only_changed_file_is_reloaded(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("model", ["", MODEL])
 def test_empty_file_with_model_does_not_allow_all(tmp_path: Path, model: str) -> None:
-    with pytest.raises(ConfigurationInvalid, match="has no rule"):
+    with pytest.raises(ConfigurationInvalid, match="has no ACL rule"):
         read(tmp_path, "", model)
 
 

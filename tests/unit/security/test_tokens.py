@@ -102,7 +102,7 @@ async def test_only_the_named_claim_is_the_audience(clock):
     for claim in ("client_id", "scope"):
         tokens = tokens_of(clock, audience_claim=claim)
         assert (await tokens.check(token)).name == "oidc:17"
-        with pytest.raises(NotAuthenticated, match="lacks --oidc-audience"):
+        with pytest.raises(NotAuthenticated, match="does not include --oidc-audience"):
             await tokens.check(signed(client_id="other", scope="distlog2"))
 
 

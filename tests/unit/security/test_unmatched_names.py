@@ -28,7 +28,7 @@ def test_doubtful_names_are_found():
     for subject, client_id, words in (
         ("oidc:app-*", "", "no pattern"),
         ("", "app-*", "exact client id"),
-        ("group:workers", "", "not for a group"),
+        ("group:workers", "", "not to a group"),
         ("writers", "", "is a role"),
         ("anonymous", "", "the quota for ANONYMOUS"),
         ("alice ", "", "printable"),
@@ -47,9 +47,9 @@ async def test_commands_warn_and_a_stored_group_quota_can_go(server: Serving, *,
         await command.act(namespace)
         return capsys.readouterr().err
 
-    with pytest.raises(InvalidRequest, match="not for a group"):
+    with pytest.raises(InvalidRequest, match="not to a group"):
         await warned(quota, "set --subject oidc-group:batch --producer-byte-rate 1")
-    with pytest.raises(InvalidRequest, match="not for a group"):
+    with pytest.raises(InvalidRequest, match="not to a group"):
         server.node.log.quotas.check(GROUP_QUOTA)
     await server.node.log.admin.by_leader(GROUP_QUOTA)
     assert "'oidc-group:batch' limits nobody" in await warned(quota, "list")
@@ -59,7 +59,7 @@ async def test_commands_warn_and_a_stored_group_quota_can_go(server: Serving, *,
     assert "warning: 'app-*' is no pattern" in await warned(acl, "add app-* produce a")
     assert "'app-*' is no pattern" in await warned(acl, "list")
     assert "'team-*' is no pattern" in await warned(acl, "add alice --role team-*")
-    assert "the rules for *" in await warned(acl, "add ANONYMOUS consume a")
+    assert "the ACL rules for *" in await warned(acl, "add ANONYMOUS consume a")
     assert "is a role" in await warned(quota, "set --subject writers --producer-byte-rate 1")
 
 

@@ -366,7 +366,7 @@ async def test_refusal_of_the_replacement_is_final(ports: Ports, *, use):
 
     async with ports.client(token=fetch) as client:
         for _ in range(3):
-            with pytest.raises(NotAuthenticated, match=r"login refused: .*audience"):
+            with pytest.raises(NotAuthenticated, match=r"authentication failed: .*audience"):
                 await use(client)
     assert len(calls) == 2
 
@@ -390,7 +390,7 @@ async def test_function_may_cache_its_token_until_the_expiry(ports: Ports, *, us
 async def test_refusal_of_a_long_expired_token_is_final(ports: Ports):
     ports.clock.now_ms = int(1000 * time.time())
     async with ports.client(token=lambda: signed(exp=int(time.time()) - 60)) as client:
-        with pytest.raises(NotAuthenticated, match=r"login refused: .*has expired"):
+        with pytest.raises(NotAuthenticated, match=r"authentication failed: .*has expired"):
             await client.produce(b"x")
 
 

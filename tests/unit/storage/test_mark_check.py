@@ -84,7 +84,7 @@ def test_mark_ahead_of_checkpoint_passes(checkpointed: int, deep: bool) -> None:
     [
         ({"next_offset": 6}, "it was synced up to offset 6, and the checkpoint says 7"),
         ({"start_offset": 1}, "it was trimmed up to offset 1, and the checkpoint says 2"),
-        ({"segment_base_offset": 0}, "it goes on in segment 0, and the checkpoint says 5"),
+        ({"segment_base_offset": 0}, "it continues in segment 0, and the checkpoint says 5"),
         (
             {"last_timestamp_ms": 1005},
             "it has a last batch of time 1005, and the checkpoint says 1006",
@@ -101,9 +101,9 @@ def test_mark_ahead_of_checkpoint_passes(checkpointed: int, deep: bool) -> None:
         ({"segment_base_offset": 12}, None),
         (
             {"segment_base_offset": 11, "next_offset": 11},
-            "it names segment 11, and there is none",
+            "it refers to segment 11, and there is none",
         ),
-        ({"segment_base_offset": 9}, "it names segment 9, and there is none"),
+        ({"segment_base_offset": 9}, "it refers to segment 9, and there is none"),
         (
             {"store_position": 5},
             "no batch of segment 10 ends at offset 12 and byte 5",

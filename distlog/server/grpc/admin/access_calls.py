@@ -68,7 +68,7 @@ class PolicyCalls:
 def rules_of(field: str, messages: Sequence[log_pb2.Rule]) -> list[Rule]:
     """Return the rules in a request.  Raises InvalidRequest."""
     if len(messages) > RULE_COUNT_MAX:
-        raise InvalidRequest(field=field, problem=f"at most {RULE_COUNT_MAX} rules at once")
+        raise InvalidRequest(field=field, problem=f"at most {RULE_COUNT_MAX} ACL rules per request")
     return [rule_of(row_of(each)) for each in messages]
 
 
@@ -78,7 +78,7 @@ def row_of(message: log_pb2.Rule) -> tuple[str, ...]:
         return "p", message.subject, message.topic, message.action
     if message.topic or message.action:
         problem = (
-            "a rule with a role makes its subject a member of that, and names no topic and no "
+            "a rule with a role makes its principal a member of that role, and has no topic and no "
             "action"
         )
         raise InvalidRequest(field="rule", problem=problem)

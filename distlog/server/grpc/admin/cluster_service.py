@@ -211,10 +211,10 @@ class ClusterService:
         return log_pb2.SetTargetResponse()
 
     async def leave(self, request: log_pb2.LeaveRequest, call: Call) -> log_pb2.LeaveResponse:
-        """Remove this node from the cluster for good, and stop it."""
+        """Remove this node from the cluster permanently, and stop it."""
         own_id = self._log.status(with_topics=False).node_id
         if request.node_id != own_id:
-            problem = f"this is {own_id}, and {request.node_id or 'nobody'} was named"
+            problem = f"this is {own_id}, but the request is for {request.node_id or 'no node'}"
             raise InvalidRequest(field="node_id", problem=problem)
         leaving = self._log.admin.leave()
         # The removal closes the entry's connection, which cancels a relayed call.  The node must

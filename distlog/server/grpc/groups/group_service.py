@@ -214,7 +214,7 @@ class GroupService:
         check_count("partitions", request.partitions)
         target = request.WhichOneof("target")
         if target is None:
-            raise InvalidRequest("target", "say where the group is to go on")
+            raise InvalidRequest("target", "say where the group should continue")
         async with write_deadline(self._limits.write_timeout_s):
             await self._log.reads.confirm()
             chosen, version = await self._to_reset(request, call.access)

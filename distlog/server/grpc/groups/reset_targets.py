@@ -92,7 +92,7 @@ def _target_in(extent: PartitionDescription, request: log_pb2.ResetOffsetsReques
         case "latest":
             return extent.stable_offset
         case None:
-            raise InvalidRequest("target", "say where the group is to go on")
+            raise InvalidRequest("target", "say where the group should continue")
     if not extent.start_offset <= request.offset <= extent.high_watermark:
         raise OffsetOutOfRange(request.offset, extent.start_offset, extent.high_watermark)
     return request.offset

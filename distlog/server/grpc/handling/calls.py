@@ -221,7 +221,7 @@ class Calls:
                     was_open = is_read and gate.is_open
                     response = await handle(request, CallIn(context, origin, access=None))
                     if was_open and not gate.is_open:
-                        raise NoLeader("the first access rules have just arrived", RETRY_DELAY_S)
+                        raise NoLeader("the first ACL rules have just arrived", RETRY_DELAY_S)
                 if meter is not None:
                     throttling.end_call(meter, rpc.operation, response.ByteSize())
                 code = CODE_OK

@@ -72,7 +72,7 @@ class Turn:
                 line.hurry()
                 data = await context.read()
         except TimeoutError:
-            queue = "requests of this connection that are read before their rights are known"
+            queue = "requests of this connection that are read before their permissions are known"
             raise Overloaded(queue=queue, limit=READ_COUNT_MAX) from None
         finally:
             if self._has_turn:
@@ -81,7 +81,7 @@ class Turn:
             self.close()
         elif not self._needs_login:
             # Such a call may stay open for ever.
-            problem = f"has {len(data)} bytes, and a call without a login at most {SMALL_SIZE_MAX}"
+            problem = f"has {len(data)} bytes, and an unauthenticated call at most {SMALL_SIZE_MAX}"
             raise InvalidRequest("request", problem)
         return data
 

@@ -480,7 +480,7 @@ def _named(lists: Sequence[log_pb2.JobIds]) -> list[tuple[int, int]]:
 
 def _check_count(lists: Sequence[log_pb2.JobIds]) -> None:
     if len(lists) > NAMED_COUNT_MAX or sum([len(each.offsets) for each in lists]) > NAMED_COUNT_MAX:
-        raise InvalidRequest("request", f"names more than {NAMED_COUNT_MAX} jobs")
+        raise InvalidRequest("request", f"lists more than {NAMED_COUNT_MAX} jobs")
 
 
 def _outcomes(messages: Sequence[log_pb2.JobOutcomes]) -> list[Outcome]:

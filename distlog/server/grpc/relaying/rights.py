@@ -49,7 +49,8 @@ class RelaySettings:
             self.allows_plaintext_passwords or subject.is_encrypted(auth_context)
         ):
             raise NotRelayed(
-                f"{self.node_id} has no TLS, and passes a login on only with --insecure-passwords"
+                f"{self.node_id} has no TLS, and forwards credentials only with "
+                "--insecure-passwords"
             )
         return {name: list(auth_context[name]) for name in PROPERTIES if name in auth_context}
 
@@ -70,7 +71,7 @@ class RelaySettings:
             )
         if not opening.authorities <= self.authorities:
             raise NotRelayed(
-                f"{entry} trusts an authority that {self.node_id} does not: compare their "
+                f"{entry} trusts a CA that {self.node_id} does not: compare their "
                 "--tls-ca and --tls-peer-ca"
             )
         return auth_context

@@ -34,9 +34,9 @@ export function accessView({ root, signal }) {
           Action: (each) => (each.role ? "act as" : badge(each.action.replace(DENY, "").replace("*", "everything"))),
           Resource: (each) => h("code", {}, each.role || each.resource),
         })
-      : empty("No rules", "Everybody who gets in may do everything. Begin with a rule for yourself.", "distlog acl add alice '*' '*'"),
+      : empty("No ACL rules", "Every client that can connect may do everything. Begin with a rule for yourself.", "distlog acl add alice '*' '*'"),
   );
-  root.append(heading("Access", "Who gets in, and what they may do"), section("Users", users), section("Rules", rules));
+  root.append(heading("Access", "Users and their permissions"), section("Users", users), section("ACL rules", rules));
 }
 
 /** @param {HTMLElement} root @param {import("./api.js").Got<"/v1/session">} session @param {() => Promise<void>} done */

@@ -90,7 +90,7 @@ function showFailure({ query, status }, error) {
   patch(
     status,
     isOutside ? h("div", { class: "notice warning" }, text) : problem(error),
-    pager("Go on with the records that exist now.", { Oldest: withQuery({ ...AFRESH, ...oldest }), Newest: withQuery(AFRESH) }),
+    pager("Continue with the records that exist now.", { Oldest: withQuery({ ...AFRESH, ...oldest }), Newest: withQuery(AFRESH) }),
   );
 }
 

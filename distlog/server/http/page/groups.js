@@ -87,7 +87,7 @@ export function groupList(signal, topic = "") {
         },
       },
     );
-    return [outageNotice(groups, "Groups go on reading the partitions of the other shards."), ...rows, muted(LAG_NOTE)];
+    return [outageNotice(groups, "Groups continue to read the partitions of the other shards."), ...rows, muted(LAG_NOTE)];
   });
   return list;
 }

@@ -68,7 +68,7 @@ export function queuesView({ root, signal }) {
       return [
         outageNotice(
           unavailable_queues,
-          `The list lacks the queues with jobs there: ${some(unavailable_queues.map((each) => each.name))}.`,
+          `The list omits the queues with jobs there: ${some(unavailable_queues.map((each) => each.name))}.`,
         ),
         ...rows,
       ];

@@ -84,7 +84,7 @@ export function showQuotaWaits() {
   const leftS = Math.ceil((wait.untilMs - Date.now()) / 1000);
   // Screen readers would announce each second.
   const left = h("span", { "aria-hidden": "true" }, leftS > 1 && ` in about ${duration(1000 * leftS)}`);
-  patch(notice, h("strong", {}, "Waiting for your quota "), h("code", {}, wait.quota), ". The page goes on by itself", left, ".");
+  patch(notice, h("strong", {}, "Waiting for your quota "), h("code", {}, wait.quota), ". The page continues automatically", left, ".");
   // Only a popover that opens after a dialog lies above it.
   if (document.querySelector("dialog[open]")) notice.hidePopover();
   notice.showPopover();

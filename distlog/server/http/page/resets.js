@@ -183,7 +183,7 @@ function showPreview(preview, { resets }) {
   patch(
     preview,
     h("pre", { tabindex: 0 }, moves.join("\n")),
-    h("strong", {}, "The group will repeat or skip these records. Press Reset again to confirm."),
+    h("strong", {}, "The group will reprocess or skip these records. Press Reset again to confirm."),
   );
   allow(preview, false);
   setTimeout(allow, READING_MS, preview, true);

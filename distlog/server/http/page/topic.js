@@ -189,7 +189,7 @@ function save(loaded, values, topic) {
         `Changed since this form was loaded: ${othersChanges.join(", ")}. The effect below includes that.`,
       ),
     isChanged &&
-      h("p", {}, `The topic will ${isSameRetention ? "still " : ""}keep: ${kept}.`, mayRemove && " Other records are removed for good."),
+      h("p", {}, `The topic will ${isSameRetention ? "still " : ""}keep: ${kept}.`, mayRemove && " Other records are permanently deleted."),
     ...(mayRemove ? retentionNotes(topic, after) : []),
     beginsCompaction && consent("compacts", "I accept that compaction permanently deletes all but the last record of each key."),
     !!grown &&
@@ -270,7 +270,7 @@ async function clear({ name, topic_id, size: bytes, record_count, partitions, un
   const held = partitions.reduce((sum, each) => sum + each.held_count, 0);
   const losses = [
     `This removes up to ${plural(record_count - held, "record")}, with ${size(bytes)}. Those that arrive from now on stay. It cannot be undone.`,
-    "Groups and queues never get those that they have not read yet. The topic keeps its settings, and its offsets go on counting.",
+    "Groups and queues never get those that they have not read yet. The topic keeps its settings, and its offsets continue to count.",
     held > 0 && `An open transaction holds back ${plural(held, "record")}, which the topic keeps.`,
     ...(await queueLosses(name)),
   ];

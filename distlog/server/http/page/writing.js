@@ -201,7 +201,7 @@ async function sendBack(place, letter) {
   const [group, job_topic] = [letterFact(letter, "group"), letterFact(letter, "topic")];
   const editor = await recordEditor(job_topic, unmarked(letter));
   const unedited = JSON.stringify(editor.read());
-  const effect = `The queue ${group} runs the job again, as you leave it here. A later redrive skips this letter.`;
+  const effect = `The queue ${group} runs the job again, as you leave it here. A later redrive skips this dead letter.`;
   ask(`Send back to ${job_topic}`, [h("p", {}, effect), ...editor.elements], "Write", async () => {
     const record = editor.read();
     const correction = JSON.stringify(record) === unedited ? null : record;

@@ -69,7 +69,7 @@ class AccessRoutes:
         )
 
     async def list_rules(self, call: Call) -> schemas.Rules:
-        """List the rules of the cluster's policy."""
+        """List the ACL rules of the cluster's policy."""
         found = await self._gateway.call(call.caller, log_pb2.GetPolicyRequest(), is_local=True)
         return schemas.Rules(
             [schemas.Rule(each.subject, each.topic, each.action, each.role) for each in found.rules]

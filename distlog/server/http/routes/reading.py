@@ -95,8 +95,8 @@ class ReadRoutes:
         """Read a page of one partition, or with `merge` of all.
 
         A page of one partition begins at `offset`, at `time_ms` or at the start, or it ends at
-        `before`. A merged page begins at `cursor`, at `time_ms`, or at the end that `order` names.
-        A page may have fewer records than `limit`.
+        `before`. A merged page begins at `cursor`, at `time_ms`, or at the end that `order`
+        specifies. A page may have fewer records than `limit`.
         """
         if query.merge:
             return await self._read_merged(call, topic, query)
@@ -196,7 +196,7 @@ class ReadRoutes:
     ) -> schemas.SearchStep:
         """Take one step of a search, partition after partition.
 
-        Repeat the request with the cursor of the response until that is null. The search covers
+        Send the request again with the cursor of the response until that is null. The search covers
         each partition up to the end that it has when the search reaches it.
         """
         # Without an end, `from_time_ms` only says where to begin, and late records still match.
@@ -204,7 +204,7 @@ class ReadRoutes:
         tested = msgspec.structs.replace(query, from_time_ms=from_time_ms)
         wanted = self._decoder.filter_of(call, tested)
         if wanted is EVERYTHING:
-            raise InvalidRequest("query", 'lacks the parameter "q", or another filter')
+            raise InvalidRequest("query", 'is missing the parameter "q", or another filter')
         access, scanner = await self._admit(call, topic, query.partition)
         cursor = self._cursor(topic, query.partition, query.cursor)
         partitions = (
@@ -239,9 +239,9 @@ class ReadRoutes:
     ) -> schemas.Latest:
         """Take one step of a search for the latest record with a key.
 
-        Repeat the request with the cursor of the response until that is null. The search covers all
-        partitions, because clients differ in where they put a key. Among partitions, the time of
-        the records decides.
+        Send the request again with the cursor of the response until that is null. The search covers
+        all partitions, because clients differ in where they put a key. Among partitions, the time
+        of the records decides.
         """
         key = bytes_of("key", query.key, query.encoding)
         access, scanner = await self._admit(call, topic, UNSET)

@@ -47,8 +47,8 @@ class TopicSchemaRoutes:
     async def list_topic_schemas(self, call: Call, topic: str) -> schemas.TopicSchemas:
         """List the schemas for a new key and a new value, the likeliest first.
 
-        They are the latest versions of the subjects TOPIC-key and TOPIC-value. If the caller may
-        consume the topic, they also include the schemas of its newest records.
+        They are the latest versions of the schema subjects TOPIC-key and TOPIC-value. If the caller
+        may consume the topic, they also include the schemas of its newest records.
         """
         check_topic(topic)
         gateway = self._gateway

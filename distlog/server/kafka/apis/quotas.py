@@ -97,7 +97,7 @@ async def alter_quotas(
     async for key, entry in paced(dict(zip(keys, body.entries, strict=True)).items()):
         if refusal is None and counts[key] > 1:
             code = Code.INVALID_REQUEST.value
-            problem = "the request names this entity twice"
+            problem = "the request lists this entity twice"
         else:
             code, problem = refusal or await _alter(context, request, access, entry, body)
         names = _names_of(entry).items()

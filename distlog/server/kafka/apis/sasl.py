@@ -141,7 +141,7 @@ async def _authenticate_bearer(
         return _hang_up(request)
     is_own = authorized in ("", user.name, user.name.removeprefix(TOKEN_SUBJECT))
     if not is_own or (caller.user is not None and caller.user.name != user.name):
-        problem = "the token is for another subject than the connection"
+        problem = "the token is for another principal than the connection"
         gate.login_refused(user.name, caller.address, method, problem=problem)
         return await _fail(request, login, logins, problem)
     caller.logged_in(user)

@@ -87,7 +87,7 @@ async def _stage(
         )
     except MemberRefused as error:
         code = await member_code(context, body.group_id, error.problem)
-        # Java's producer stops for good after REBALANCE_IN_PROGRESS.
+        # Java's producer stops permanently after REBALANCE_IN_PROGRESS.
         # After ILLEGAL_GENERATION it aborts the transaction, and goes on.
         is_rebalancing = code == Code.REBALANCE_IN_PROGRESS
         return [Code.ILLEGAL_GENERATION if is_rebalancing else code] * len(offsets)

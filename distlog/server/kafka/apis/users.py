@@ -59,7 +59,7 @@ def _described(
         return DescribeUserScramCredentialsResult(
             user=name,
             error_code=Code.DUPLICATE_RESOURCE,
-            error_message="the request names this user twice",
+            error_message="the request lists this user twice",
         )
     if user is None:
         return DescribeUserScramCredentialsResult(
@@ -110,7 +110,7 @@ async def _alter(
 ) -> tuple[int, str | None]:
     mechanisms = [each.mechanism for each in deletions] + [each.mechanism for each in upsertions]
     if len(set(mechanisms)) < len(mechanisms):
-        return Code.DUPLICATE_RESOURCE, "the request names a mechanism twice"
+        return Code.DUPLICATE_RESOURCE, "the request lists a mechanism twice"
     if not set(mechanisms) <= set(Mechanism):
         return Code.UNSUPPORTED_SASL_MECHANISM, "there are SCRAM-SHA-256 and SCRAM-SHA-512"
     credentials = tuple(

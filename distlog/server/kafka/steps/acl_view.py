@@ -307,8 +307,8 @@ class AclView:
         while staying:
             rule = staying.pop()
             problem = (
-                f"this is a part of a larger rule: type {command('remove', rule)}, then add what "
-                "is to stay"
+                f"this is a part of a larger ACL rule: type {command('remove', rule)}, then add "
+                "what is to stay"
             )
             new = {acl for acl in found.pop(rule, ()) if acl not in kept}
             kept |= dict.fromkeys(new, problem)

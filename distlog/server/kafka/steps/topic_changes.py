@@ -16,7 +16,7 @@ from distlog.server.kafka.wire.schema import ZERO_UUID
 from distlog.state.shards.table import topic_key
 
 TOO_MANY = "the topics before it have taken all the time: name fewer in one request"
-NAMED_TWICE = "the request names this topic twice"
+NAMED_TWICE = "the request lists this topic twice"
 
 
 async def change_topic(

@@ -99,7 +99,7 @@ def older_hook_follows_the_last_commit():
     cut_off_at_exit()
     log = distlog.SyncClient()
     log.produce(TOPIC, b"processed")
-    log.produce(TOPIC, b"in work")
+    log.produce(TOPIC, b"in flight")
     records = log.consume(TOPIC, group=TOPIC, commit_interval_s=600)
     next(records)
     next(records)
@@ -114,7 +114,7 @@ def older_hook_follows_the_last_async_commit():
     async def read():
         client = distlog.Client()
         await client.produce(TOPIC, b"processed")
-        await client.produce(TOPIC, b"in work")
+        await client.produce(TOPIC, b"in flight")
         records = client.consume(TOPIC, group=TOPIC, commit_interval_s=600)
         await anext(records)
         await anext(records)

@@ -121,5 +121,5 @@ def test_invalid_ratio_does_not_sample_all(ratio: str) -> None:
     environ = {"OTEL_TRACES_EXPORTER": "otlp", "OTEL_TRACES_SAMPLER": "traceidratio"}
     with pytest.raises(ValueError, match="from 0 to 1"):
         tracing_settings(environ | {"OTEL_TRACES_SAMPLER_ARG": ratio})
-    for good in ("", "0", "0.01", "1"):
-        assert tracing_settings(environ | {"OTEL_TRACES_SAMPLER_ARG": good}).exporter == OTLP
+    for valid in ("", "0", "0.01", "1"):
+        assert tracing_settings(environ | {"OTEL_TRACES_SAMPLER_ARG": valid}).exporter == OTLP

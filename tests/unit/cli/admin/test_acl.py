@@ -53,7 +53,8 @@ def test_exactly_one_rule_source_is_required(
 
 
 @pytest.mark.parametrize(
-    ("text", "problem"), [("p, a, b", "line 1"), ("# none", "no rules"), ("p,a,b,c\nx", "line 2")]
+    ("text", "problem"),
+    [("p, a, b", "line 1"), ("# none", "no ACL rules"), ("p,a,b,c\nx", "line 2")],
 )
 def test_empty_or_invalid_rule_file_is_refused(tmp_path: Path, text: str, problem: str) -> None:
     path = tmp_path / "policy.csv"
@@ -76,7 +77,7 @@ async def test_changes_and_current_rules_are_printed(
         await acl.act(namespace)
         return capsys.readouterr().out
 
-    assert await said("list") == "# there are no rules: everybody may do everything\n"
+    assert await said("list") == "# there are no ACL rules: everybody may do everything\n"
     added = await said("add", "*", "*", "*")
     assert added == "added 1; the policy has 1 rule\n"
     assert json.loads(await said("add", "bob", "--role", "writers", "--json")) == {
@@ -94,7 +95,7 @@ async def test_changes_and_current_rules_are_printed(
         "removed 1; the policy has 1 rule\n"
     )
     assert await said("remove", "*", "*", "*", "--open") == (
-        "removed 1; there are no rules: everybody may do everything\n"
+        "removed 1; there are no ACL rules: everybody may do everything\n"
     )
 
 

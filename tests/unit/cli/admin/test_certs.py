@@ -146,4 +146,4 @@ def test_foreign_ca_is_not_touched(tmp_path: Path, capsys: pytest.CaptureFixture
     assert main(["certs", str(tmp_path)]) == 0
     (tmp_path / "ca.key").write_bytes(b"something else")
     assert main(["certs", str(tmp_path), "--force"]) == 2
-    assert "distlog did not make this authority" in capsys.readouterr().err
+    assert "distlog did not make this CA" in capsys.readouterr().err

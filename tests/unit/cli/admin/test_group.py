@@ -225,7 +225,7 @@ def test_a_group_is_shown_reset_and_deleted(
         ("consume jobs --group workers --partition 7", "--partition: leave it out"),
         ("consume jobs --group workers --last 7", "--last: does not go with --group"),
         ("consume jobs --handler-timeout 5", "--handler-timeout: needs --group"),
-        ("consume jobs --topic jobs", "--topic: the topic was already named"),
+        ("consume jobs --topic jobs", "--topic: the topic was already given"),
     ],
 )
 def test_bad_arguments_fail_before_connecting(

@@ -70,7 +70,7 @@ async def test_exact_keeps_gzip(tmp_path: Path) -> None:
 async def test_damaged_file_writes_nothing(tmp_path: Path) -> None:
     packed = gzip.compress(b"a line\n" * STEP_SIZE)
     async with FakeCluster() as cluster:
-        assert "cut off" in await error_of(cluster, tmp_path, packed[:-1])
+        assert "truncated" in await error_of(cluster, tmp_path, packed[:-1])
         assert "damaged" in await error_of(cluster, tmp_path, packed[:-8] + bytes(8))
         assert "damaged" in await error_of(cluster, tmp_path, packed + b"more\n")
         assert "gunzip" in await error_of(cluster, tmp_path, packed, "--format", "parquet")
@@ -92,7 +92,7 @@ async def test_pipe_is_checked_before_its_first_line() -> None:
     said: list[str] = []
     assert await from_pipe(packed, said) == [b"a", b"b"]
     for damaged in packed[:-1], packed[:-8] + bytes(8), packed + b"more\n":
-        with pytest.raises(InvalidRequest, match=r"cut off|damaged"):
+        with pytest.raises(InvalidRequest, match=r"truncated|damaged"):
             await from_pipe(damaged, said)
     assert said == [COPYING] * 4
 

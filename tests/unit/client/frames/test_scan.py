@@ -507,7 +507,7 @@ def test_avro_comes_back_in_all_versions(log: SyncClient) -> None:
     log.register_schema(f"{topic}-value", json.dumps(newer), schema_type="AVRO")
     log.write_frame(topic, pa.table({"id": [1], "note": ["new"]}), format="registry")
     scan = log.scan(topic, format="registry")
-    with pytest.raises(InvalidRequest, match="names no registered schema"):
+    with pytest.raises(InvalidRequest, match="refers to no registered schema"):
         scan.to_arrow()
     found = log.scan(topic, format="registry", schema=scan.schema).to_arrow()
     assert found.select(frame.column_names).slice(3, 2).equals(frame)

@@ -49,7 +49,7 @@ class Worker:
 
     @property
     def excused(self) -> list[tuple[int, int]]:
-        """The records that may come again because of this worker."""
+        """The records that may be redelivered because of this worker."""
         if self.exit == "crash":
             # A busy machine may also end its short session early.
             return self.handled

@@ -93,7 +93,7 @@ async def test_two_clusters_are_never_mixed() -> None:
             foreign = next(
                 each for each in addresses if MemberName(each) not in client._routing._verified
             )
-            with pytest.raises(InvalidRequest, match="name nodes of one cluster"):
+            with pytest.raises(InvalidRequest, match="list nodes of one cluster"):
                 await client.read(0, prefer=foreign)
         assert "block" not in one.nodes[0].calls + other.nodes[0].calls
 

@@ -63,7 +63,7 @@ async def test_wait_for_key_index_claims_no_outage(caplog: pytest.LogCaptureFixt
 async def test_wait_for_login_names_the_issuer(error, caplog: pytest.LogCaptureFixture) -> None:
     waiting.Waiting().failed(error, 0.0)
     (said,) = caplog.messages
-    assert said == "calls wait for a login: check the token and its issuer problem=why"
+    assert said == "calls wait for authentication: check the token and its issuer problem=why"
 
 
 async def test_wait_callback_replaces_logging(caplog: pytest.LogCaptureFixture) -> None:

@@ -18,7 +18,7 @@ BATCH = 'an object such as {"records": [{"value": {"text": "hello"}}]}'
         ("{'records': []}", f"is not JSON at byte 2: send {BATCH}"),
         ("[]", f"must be {BATCH}"),
         ('{"records": [{"value": "a"}]}', f"records[0].value must be {BYTES}"),
-        ('{"records": [{}]}', f'records[0] lacks the field "value", which must be {BYTES}'),
+        ('{"records": [{}]}', f'records[0] is missing the field "value", which must be {BYTES}'),
         ('{"record": 1}', 'has the unknown field "record": use only records, partition, delay_ms'),
         (
             '{"partition": "1"}',

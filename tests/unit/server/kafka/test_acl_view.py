@@ -128,7 +128,7 @@ def test_acls_become_equivalent_rules(asked: list[Acl], rules: set[tuple[str, st
             "there are All, Write, Describe",
         ),
         (topic(AclOperation.READ)._replace(principal="Group:x"), "User:NAME"),
-        (topic(AclOperation.READ)._replace(principal="User:"), "a subject must be"),
+        (topic(AclOperation.READ)._replace(principal="User:"), "a principal must be"),
         (topic(AclOperation.READ)._replace(principal="User:writers"), "name Role:writers"),
         (topic(AclOperation.READ)._replace(principal="Role:alice"), "there is no role alice"),
         (topic(AclOperation.READ)._replace(pattern=Pattern.MATCH), "literal or prefixed"),
@@ -230,7 +230,7 @@ def test_inert_rules_grant_nothing() -> None:
     valid = [each for each in rules if not problem_of(each)]
     assert [each.topic for each in valid] == ["orders", "ord*", "topic:*", *["cluster:*"] * 2]
     assert powers(Policy(valid), "alice") == set()
-    assert "nobody could change the rules" in Policy(valid).problem
+    assert "nobody could change the ACL rules" in Policy(valid).problem
 
 
 @settings(max_examples=examples(25))

@@ -108,7 +108,7 @@ async def test_node_without_the_policy_file_lists_no_empty_policy(server: Servin
     client = await server.connect()
     answer = await client.call(Key.DESCRIBE_ACLS, 3, wanted())
     assert answer.error_code == Code.INVALID_REQUEST
-    assert "this node lacks it" in answer.error_message
+    assert "this node does not have it" in answer.error_message
     # librdkafka drops that error, so a mirror asks by a deletion.
     (result,) = await deleted(client, wanted())
     assert result.error_code == Code.INVALID_REQUEST
@@ -147,7 +147,10 @@ async def test_denial_cannot_lock_out(server: Serving) -> None:
     server.node.put_rules(rules)
     client = await server.connect()
     cluster = {"resource_type": Resource.CLUSTER, "resource_name": "kafka-cluster"}
-    for principal, problem in (("User:*", "denials win"), ("User:ANONYMOUS", "out of the denial")):
+    for principal, problem in (
+        ("User:*", "deny rules win"),
+        ("User:ANONYMOUS", "out of the denial"),
+    ):
         denial = creation(Operation.ALTER, principal=principal, permission_type=DENY, **cluster)
         results = await created(client, creation(Operation.READ), denial)
         assert all(problem in each.error_message for each in results)

@@ -53,7 +53,7 @@ def test_advertised_address_is_usable(flags: dict[str, str], address: str) -> No
     ("flags", "problem"),
     [
         ({"kafka_listen": "127.0.0.1:1,127.0.0.1:2", "kafka_advertise": "a:1"}, "2, not 1"),
-        ({"kafka_listen": "127.0.0.1:1,127.0.0.1:1"}, "names 127.0.0.1:1 twice"),
+        ({"kafka_listen": "127.0.0.1:1,127.0.0.1:1"}, "lists 127.0.0.1:1 twice"),
         ({"kafka_listen": "127.0.0.1:1,10.0.0.1:2"}, "other machines can reach 10.0.0.1:2"),
         (
             {"kafka_listen": "127.0.0.1:1,0.0.0.0:2", "insecure": "true"},

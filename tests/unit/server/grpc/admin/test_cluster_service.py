@@ -167,7 +167,7 @@ async def test_status_shows_plan_and_target_can_be_set(server: Serving) -> None:
 async def test_only_addressed_node_leaves(server: Serving) -> None:
     server.node.imitate_membership()
     leaving = server.node.calls["admin.leave"]
-    with pytest.raises(grpc.aio.AioRpcError, match="this is n1, and n2 was named"):
+    with pytest.raises(grpc.aio.AioRpcError, match="this is n1, but the request is for n2"):
         await server.cluster.Leave(log_pb2.LeaveRequest(node_id="n2"))
     assert leaving.count == 0
     await server.cluster.Leave(log_pb2.LeaveRequest(node_id="n1"))

@@ -360,7 +360,7 @@ def test_the_policy_is_changed_and_read_by_calls() -> None:
         ),
         pytest.param(
             {"add": [log_pb2.Rule(subject="a", topic="x", action="produce", role="b")]},
-            "names no topic",
+            "has no topic",
             id="two rules in one",
         ),
         pytest.param({"remove": [permission("root", "*", "*")]}, "--open", id="the last rule"),
@@ -373,7 +373,9 @@ def test_the_policy_is_changed_and_read_by_calls() -> None:
             {"add": [permission(f"s{n}", "*", "*") for n in range(1001)]}, "at most 1000", id="many"
         ),
         pytest.param(
-            {"add": [permission(f"s{n}", "*", "*") for n in range(1000)]}, "1001 rules", id="more"
+            {"add": [permission(f"s{n}", "*", "*") for n in range(1000)]},
+            "1001 ACL rules",
+            id="more",
         ),
     ],
 )
