@@ -29,6 +29,10 @@ PLANTED = [
     (checks.words, "Makefile", f"cd {MACHINE}"),
     (checks.words, "tests/unit/storage/test_log.py", f"path = '{SCRATCH}'"),
     (checks.words, "distlog/records/block.py", "raise NotImplemente" + "dError"),
+    (checks.words, "docs/page.md", "The job in wor" + "k fails."),
+    (checks.words, "docs/page.md", "The job comes\nagain."),
+    (checks.words, "distlog/node/node.py", "# It stops for\n    # good."),
+    (checks.words, "distlog/node/node.py", 'text = (\n    "it stops for "\n    f"good: {why}"\n)'),
     (checks.sleeps, "tests/server/test_calls.py", "import time\ntime.sleep(0.1)"),
     (checks.sleeps, "tests/server/test_calls.py", "async def f():\n    await asyncio.sleep(delay)"),
     (checks.sleeps, "tests/server/test_calls.py", "sleep(seconds=1)"),
@@ -68,6 +72,7 @@ ALLOWED = [
     (checks.imported_tests, "tests/unit/test_a.py", "from tests.support.stories import led"),
     (checks.loop_methods, "distlog/base/runtime.py", "import time\nloop.create_server(f)"),
     (checks.words, "distlog/records/block.py", "# /proc/self, homes/work/x, the network/work/load"),
+    (checks.words, "proto/log/v1/log.proto", "// In Work, a job becomes again what is in workers."),
     (checks.sleeps, "tests/server/test_calls.py", "async def f():\n    await asyncio.sleep(0)"),
     (
         checks.sleeps,

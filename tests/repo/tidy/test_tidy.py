@@ -16,6 +16,8 @@ TEXT = (
     ".txt",
     ".sh",
     ".proto",
+    ".js",
+    ".html",
     ".yml",
     ".yaml",
     "Makefile",
