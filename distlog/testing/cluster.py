@@ -448,7 +448,7 @@ class Cluster:
         and a member that a test has added is removed unless it still runs.
 
         If a majority of the voters is permanently lost, all nodes start empty, with a warning.
-        With TLS or logins, the members stay as they are.
+        With TLS or authentication, the members stay as they are.
 
         Raises:
             NodeNotReady: A node did not start.  The error has the last lines of its log.
