@@ -61,6 +61,7 @@ MIRROR_SOURCE = "distlog.mirror.source"
 MIRROR_SYNCED = "distlog.mirror.synced.ms"
 # Since when `distlog mirror` has failed to copy something that has no mirror topic, such as a
 # group.  The value is the time, a blank, and a text that names these things.
+# It needs no cluster level, because only monitoring and `distlog mirror` read it.
 MIRROR_BEHIND = "distlog.mirror.behind"
 # When the topic was restored, or promoted.  Retention counts older records from this time.
 MIRROR_PROMOTED = "distlog.mirror.promoted.ms"

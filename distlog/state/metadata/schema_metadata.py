@@ -4,7 +4,8 @@ Records are useless without their schemas, so a shard that outlives the controll
 The copy serves no client.  `distlog shard replace 0` reads it (cluster/shards/schema_merging.py).
 
 An image has no schemas, because they may be far larger than all other metadata.  The whole registry
-precedes an image instead, if the shard needs it.  Below SHARD_SCHEMAS_LEVEL no schema is sent.
+precedes an image instead: that of a new shard, of a replacement, and of a full metadata log that
+has left out a change of schemas.  Below SHARD_SCHEMAS_LEVEL no schema is sent.
 """
 
 from distlog.base.levels import SHARD_SCHEMAS_LEVEL
