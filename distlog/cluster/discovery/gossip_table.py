@@ -15,9 +15,10 @@ The age is a lower bound of the time since the heartbeat, so nodes need not comp
 A node has failed if its heartbeat has not changed for `fail_after_s`.
 Time in which this node itself was paused does not count.
 
-Only a node itself changes its row.  If other nodes have a newer row, that row comes from an earlier
-process whose clock was ahead, or somebody declared the node left by mistake.  The node then takes a
-greater run number.  If this repeats, two nodes have the same id.
+Only a node itself changes its row, except that `forget` marks a failed node as left.
+If other nodes have a newer row about this node, that row comes from an earlier process whose clock
+was ahead, or somebody declared the node left by mistake.  The node then takes a greater run number.
+If this repeats, two nodes have the same id.
 
 This module uses no clock, no randomness and no connection.
 docs/change/protocol.md describes the bytes.

@@ -3,9 +3,9 @@
     Links.call -> RemoteShard.leader -> OutgoingLink == peer port ==> IncomingLink -> Links.run
 
 A group is *registered* if the cluster metadata lists its cluster id under its number, and its own
-cluster metadata names the same shard 0.  Both ends check that for every call.  Only *open* methods
-reach an unregistered group or come from one, so that the group can register, or learn that it was
-replaced.
+cluster metadata names the same shard 0.  Both ends check that for every call, and that the remote
+end is a member of its group.  Only *open* methods skip these checks and make their own, so that a
+group can register, or learn that it was replaced.
 
 A node of a cluster without shards has no link and no timer here.
 """
