@@ -11,7 +11,8 @@ Half of the workers use transaction.version=2, and keep connections to all nodes
 The others add their partitions and groups, and keep their epoch.
 
 The network loses responses, and delays requests until after their client has repeated them on
-another connection.
+another connection.  Some workers give up a write and abort, and the write arrives during their next
+transaction.
 """
 
 import asyncio

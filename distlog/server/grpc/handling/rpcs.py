@@ -30,9 +30,10 @@ class Scope(enum.Enum):
     CONTROLLER = enum.auto()
     # The node, or the members of its shard.  Plain clients may make these calls too.
     NODE = enum.auto()
-    # The one partition that the request names.
+    # The one partition that the request names.  A data shard first catches up if it does not have
+    # the partition, and waits for a short cutover.
     PARTITION = enum.auto()
-    # Other data of the shard.
+    # Other data of the shard.  If the row has `partitions`, each is treated as for PARTITION.
     DATA = enum.auto()
 
 
