@@ -15,7 +15,8 @@ class HeldCopy(msgspec.Struct, array_like=True, frozen=True):
 
     # None if the group serves the logs.
     parking: Parking | None
-    # False for an unfinished incoming copy, which nobody can serve.
+    # False for an unfinished incoming copy.  Nobody can serve that, because it does not say which
+    # records were aborted.
     is_whole: bool
     # The ownership epoch of the partition, as far as the group knows.
     epoch: Count
