@@ -70,7 +70,7 @@ Python programs get these errors as classes of `distlog.errors`, with the detail
 ANSWERS_HEAD = """
 Each class has a *reason*, such as `NO_LEADER` for `NoLeader`, which is its heading below.
 Plain gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain
-`distlog`, and in [text trailers](../use/grpc.md#errors).
+`distlog`, and in [text trailers](grpc.md#errors).
 
 Texts may change. To tell errors of one class apart, use the field `cause`, which some errors of
 `InvalidRequest` and `UpgradeNeeded` have. The module `distlog.errors.causes` lists its values.

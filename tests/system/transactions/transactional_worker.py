@@ -15,8 +15,8 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 TIMEOUT_S = 60
 # librdkafka hangs in `send_offsets_to_transaction`, beyond its timeout, if it has lost all brokers
-# at once (docs/reference/kafka.md#workarounds).  SIGALRM then ends the worker, and the test starts it
-# again.
+# at once (docs/reference/kafka.md#workarounds).  SIGALRM then ends the worker, and the test starts
+# it again.
 HANG_S = 5
 BATCH_COUNT = 10
 ABORT_INTERVAL = 5
