@@ -172,8 +172,9 @@ def _add_configure(actions: Any) -> None:
         "--force",
         action="store_true",
         help=(
-            "change the cleanup policy although that deletes records, or add partitions although "
-            "the topic is compacted or an ordered queue reads it. Implies --allow-split"
+            "change the cleanup policy although that deletes records, set max.compaction.lag.ms "
+            "without compaction, or add partitions although the topic is compacted or an ordered "
+            "queue reads it. Implies --allow-split"
         ),
     )
 

@@ -704,7 +704,7 @@ CHAPTERS = (
         "Tiered storage",
         (
             _gauge(
-                "archive_segments", "Segments in the object store. A cluster has at most 100,000."
+                "archive_segments", "Segments in the object store. A shard has at most 100,000."
             ),
             _gauge("archive_bytes", "Bytes of records in these segments."),
             _gauge(
