@@ -1,20 +1,20 @@
 """Programs that measure distlog on this machine, by subject.  `make bench` runs most of them.
 
-stubs     plain gRPC calls, beside etcd and an earlier release
-usual     the loads of Kafka's users, beside Kafka and an earlier release
-survey    each feature through each interface, beside its natural peer
+stubs     plain gRPC calls, beside etcd
+usual     the loads of Kafka's users, beside Kafka
 client    the Python client
-kafka     rebalances and mirrors
+kafka     the mirror
 queues    queues and Celery
-storage   logs, compaction, disks and object stores
-nodes     failover and restarts; the cost of features and of background jobs
+storage   reads by key, slow disks, restarts and backups
+nodes     failover, memory and quotas
 shards    scaling and moves
-cuts      the pauses of four clients while nodes are cut off, in network namespaces
-links     writes on slow links and disks, beside etcd
+cuts      a drill: the pauses of clients during network partitions, in network namespaces
 profiles  where a node spends its time
 harness   what the programs share
 
-Each package's `__init__.py` lists its programs.
+Each package's `__init__.py` lists its programs, and each program's docstring has its method.
+With `--write`, a program rewrites its tables in docs/operate/performance.md.  Only drills and
+profiles serve no table there.
 
 Targets stand in the code beside their measurements, as `at_least` and `at_most` of a `Figure`.
 A program prints whether it met them.

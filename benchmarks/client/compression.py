@@ -2,9 +2,11 @@
 
 import json
 import time
+from collections.abc import Sequence
 from random import Random
 
 from benchmarks.harness.figures import Figure
+from benchmarks.harness.pages import grid, write_table
 from benchmarks.harness.program import Bench, run
 from distlog.records.block import Block
 from distlog.records.kafka.packing import PACKERS, packed
@@ -16,13 +18,15 @@ def compression(bench: Bench) -> list[Figure]:
     block = Block.from_records([_order(random, number) for number in range(count)])
     figures = []
     for codec in PACKERS:
+        # The first call imports the codec.
+        packed(block, codec)
         times = []
         for _ in range(bench.runs):
             began_at = time.process_time()
             size = packed(block, codec).size
             times.append(1e6 * (time.process_time() - began_at) / count)
-        figures.append(Figure(f"{codec}: size", "%", [100 * size / block.size]))
-        figures.append(Figure(f"{codec}: the client's time for a record", "us", times))
+        figures.append(Figure(f"`{codec}`: size", "%", [100 * size / block.size]))
+        figures.append(Figure(f"`{codec}`: the client's CPU time", "µs/record", times))
     return figures
 
 
@@ -40,5 +44,10 @@ def _order(random: Random, number: int) -> bytes:
     return json.dumps(fields).encode()
 
 
+def write(figures: Sequence[Figure], method: str) -> None:
+    """Write the table of the manual."""
+    write_table("client.compression", method, *grid(figures, "codec"))
+
+
 if __name__ == "__main__":
-    run(__doc__, {"compression": compression})
+    run(__doc__, {"compression": compression}, write=write)

@@ -12,6 +12,12 @@ The faults:
     followers the same with both followers, so that the last node is the former leader
     alone     all nodes of shard 0 are killed.  One returns at once, and the others after the outage
 
+Each node has a network namespace, and nftables drops the packets of a cut for at least 20 s.  Most
+of a pause is the node's own time: it gives up its leader, and then counts as disconnected.
+
+    python -m benchmarks.cuts --clients 5 --faults link node kill members followers majority alone
+    python -m benchmarks.cuts --clients 5 --shards 2 --faults node members shard
+
 Exits with 1 if a pause is longer than the target, which does not include the outage.
 """
 

@@ -212,19 +212,6 @@ class BenchCluster:
             raise SystemExit(f"distlog bench {action} {' '.join(flags)}: {done.stderr.strip()}")
         return dict(json.loads(done.stdout))
 
-    def produce(self, topic: str, *flags: object) -> dict[str, Any]:
-        """Run `distlog bench produce` on an empty topic.
-
-        The report also has `node_us`: the busiest node's time for a record.
-        """
-        self.settle()
-        before = self.processor_s()
-        report = self.load("produce", "--topic", topic, *flags)
-        spent_s = max(after - before[name] for name, after in self.processor_s().items())
-        # This count includes the warm-up, as the time does.
-        count = self.call(lambda client: client.describe_topic(topic)).high_watermark
-        return report | {"node_us": 1e6 * spent_s / count}
-
 
 async def fill(client: Client, size: int, record_size: int = 1024) -> None:
     """Append `size` bytes of records to the default topic."""

@@ -1,22 +1,21 @@
 """Three nodes of etcd or of Kafka on loopback."""
 
 import contextlib
+import json
 import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from http.client import HTTPConnection, HTTPException
 from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
-import grpc
-
 from benchmarks.harness.cluster import HOST, NAMES, free_ports, stop
-from benchmarks.harness.peer_loads import EtcdRecords
 
 JARS = Path(__file__).parents[2] / ".venv" / "kafka-broker"
 # As kafka-server-start.sh sets them, with a smaller heap.
@@ -57,24 +56,18 @@ class EtcdCluster(NamedTuple):
 
 
 @contextlib.contextmanager
-def etcd_cluster(
-    root: Path, link_to: Callable[[str], str] = lambda address: address
-) -> Iterator[EtcdCluster]:
-    """Run three nodes of etcd.
-
-    link_to(address): the address at which the other nodes reach a node.
-    """
+def etcd_cluster(root: Path) -> Iterator[EtcdCluster]:
+    """Run three nodes of etcd."""
     ports = free_ports(2 * len(NAMES))
     clients = [f"{HOST}:{port}" for port in ports[: len(NAMES)]]
-    listeners = [f"{HOST}:{port}" for port in ports[len(NAMES) :]]
-    peers = [f"http://{link_to(address)}" for address in listeners]
+    peers = [f"http://{HOST}:{port}" for port in ports[len(NAMES) :]]
     members = ",".join(f"{name}={peer}" for name, peer in zip(NAMES, peers, strict=True))
     commands = {}
-    for name, client, listener, peer in zip(NAMES, clients, listeners, peers, strict=True):
+    for name, client, peer in zip(NAMES, clients, peers, strict=True):
         commands[name] = ["etcd", "--name", name, "--data-dir", str(root / name)]
         commands[name] += ["--listen-client-urls", f"http://{client}"]
         commands[name] += ["--advertise-client-urls", f"http://{client}"]
-        commands[name] += ["--listen-peer-urls", f"http://{listener}"]
+        commands[name] += ["--listen-peer-urls", peer]
         commands[name] += ["--initial-advertise-peer-urls", peer]
         commands[name] += ["--initial-cluster", members, "--log-level", "warn"]
         commands[name] += ["--quota-backend-bytes", str(8 << 30)]
@@ -95,10 +88,14 @@ def etcd_cluster(
 
 
 def _leads(address: str) -> bool:
+    """Tell whether the node of etcd at this address is the leader."""
     try:
-        return EtcdRecords(address, "").leads()
-    except grpc.RpcError:
+        with contextlib.closing(HTTPConnection(address, timeout=1)) as connection:
+            connection.request("POST", "/v3/maintenance/status", "{}")
+            status = json.load(connection.getresponse())
+    except OSError, HTTPException:
         return False
+    return "leader" in status and status["leader"] == status["header"]["member_id"]
 
 
 @contextlib.contextmanager

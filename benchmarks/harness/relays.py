@@ -1,4 +1,4 @@
-"""TCP relays on loopback, which can delay bytes, and break the connections of chosen processes."""
+"""TCP relays on loopback, which can break the connections of chosen processes."""
 
 import asyncio
 import contextlib
@@ -16,9 +16,7 @@ READ_SIZE = 1 << 16
 class Relays(contextlib.AbstractContextManager["Relays"]):
     """Runs the relays in a thread."""
 
-    def __init__(self, delay_s: float = 0.0) -> None:
-        """Start the thread.  `delay_s` is the least delay of the bytes in each direction."""
-        self._delay_s = delay_s
+    def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
@@ -80,9 +78,7 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
         host, _, port = target.rpartition(":")
         with contextlib.suppress(OSError):
             far_reader, far_writer = await asyncio.open_connection(host, int(port))
-            await asyncio.gather(
-                _copy(reader, far_writer, self._delay_s), _copy(far_reader, writer, self._delay_s)
-            )
+            await asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
 
     def __exit__(self, *_: object) -> None:
         asyncio.run_coroutine_threadsafe(self._close(), self._loop).result()
@@ -99,13 +95,10 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
         await asyncio.gather(*others, return_exceptions=True)
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay_s: float) -> None:
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError):
         while data := await reader.read(READ_SIZE):
-            if delay_s:
-                asyncio.get_running_loop().call_later(delay_s, writer.write, data)
-            else:
-                writer.write(data)
+            writer.write(data)
             await writer.drain()
     writer.transport.abort()
 

@@ -1,13 +1,19 @@
 """The rate and the memory of `distlog mirror`, from one Kafka broker to three nodes.
 
-small, large            200 MiB and 2 GiB in 10 partitions, stored with zstd
-small-wide, large-wide  the same in 1,000 partitions
-gzip, none              200 MiB in 10 partitions, stored with these codecs
-dense                   512 MiB of equal records, so that a small fetch unpacks to a great size
+small, large  200 MiB and 2 GiB in 10 partitions, stored with zstd
+wide          200 MiB in 1,000 partitions
+gzip, none    200 MiB in 10 partitions, stored with these codecs
+dense         512 MiB of equal records, so that a small fetch unpacks to a great size
 
-Each section fills one topic with records of 1 KiB, and each run copies it to a new cluster.
+Each section fills one topic with records of 1 KiB of JSON, which zstd and gzip shrink to a quarter.
+The source has them in batches of 64 with lz4, or in `dense` in batches of 900 with zstd.
+
+Each run copies the topic to a new cluster, and then compares a checksum of each partition.  Sizes
+count uncompressed values.  Time runs from the start of the command to its last record.  CPU time
+and peak resident memory are the command's alone.
+
 The default is three runs, but 2 GiB are copied only once without --full.
-The program needs Java and `make kafka-broker`.
+The program needs Java, `make kafka-broker` and 8 GiB of disk.
 """
 
 import contextlib
@@ -62,9 +68,8 @@ class Load(NamedTuple):
 
 LOADS = {
     "small": Load(200, 10),
-    "small-wide": Load(200, 1000),
+    "wide": Load(200, 1000),
     "large": Load(2048, 10),
-    "large-wide": Load(2048, 1000),
     "gzip": Load(200, 10, "gzip"),
     "none": Load(200, 10, "none"),
     "dense": Load(512, 10, is_dense=True),

@@ -1,6 +1,7 @@
 """How well quotas hold one client that floods the leader.
 
 The client sends large, tiny or compressed batches, single records, or reads.
+The figures cover 3 s after its burst.
 
 bytes   the client's rate, compared to its quota of bytes
 time    the leader's CPU time under a quota of 10 % of it, and what the node has charged
@@ -23,7 +24,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.harness.cluster import TIMEOUT_S, BenchCluster, fill
-from benchmarks.harness.figures import Figure
+from benchmarks.harness.figures import Figure, number
 from benchmarks.harness.pages import write_table
 from benchmarks.harness.processes import processor_s
 from benchmarks.harness.program import Bench, run
@@ -220,14 +221,16 @@ def request_time(bench: Bench) -> list[Figure]:
 
 
 def write(figures: Sequence[Figure], method: str) -> None:
+    """Write the table of the manual: the least and the greatest figure of all loads."""
     rows = []
-    for name, load in LOADS.items():
-        first = [f"{load.rate // 1000:,} kB/s"] if load.rate else ["", ""]
-        own = (each.text for each in figures if each.name.startswith(f"{name}:"))
-        rows.append((name, *first, *own))
-    headings = "load", "quota of bytes", "rate, of that quota", f"charged at {PERCENTAGE} %"
+    for kind, label in (
+        (": rate", "bytes that a client gets, of its byte quota"),
+        (": leader's core", f"the leader's core under `request_percentage={PERCENTAGE}`"),
+    ):
+        shares = [figure.median for figure in figures if kind in figure.name]
+        rows.append((label, f"{number(min(shares))} %", f"{number(max(shares))} %"))
     method = f"One run on {method.partition(' on ')[2]}"
-    write_table("nodes.quotas", method, (*headings, "the leader's core then"), rows)
+    write_table("nodes.quotas", method, ("", "least", "greatest"), rows)
 
 
 SECTIONS = {"bytes": byte_rates, "time": request_time}

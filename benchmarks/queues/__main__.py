@@ -7,11 +7,13 @@ peers: Python workers, each a process, work off a backlog of jobs of 100 B in on
     accepts to a majority of disks; the peers run with their defaults, and do not sync.  A peer that
     is not installed is left out.
 
-delays: a queue with 100,000 delayed jobs in mixed order, and one with a million: the rate of its
-    other jobs, how late delayed jobs come, each node's memory, and the time from the leader's death
-    to the next delivery.  The baseline is a cluster without delayed jobs, measured in turns.
+delays: a queue gets a million delayed jobs of 100 B in mixed order.  5,000 of them, from all
+    batches, become due within 10 s, and the others in a week or two.  The section measures how late
+    the due jobs come, the memory that each node has added, the rate of jobs without a delay, and
+    the time from the leader's death to the next delivery.  The baseline is a cluster without
+    delayed jobs, measured in turns.
 
-A whole run takes about seven minutes.  Without the peers, `--write` updates only the second table.
+A whole run takes about five minutes.  Without the peers, `--write` updates only the second table.
 """
 
 import statistics
@@ -29,10 +31,9 @@ from benchmarks.harness.cluster import BenchCluster, running_cluster
 from benchmarks.harness.figures import Figure, percentile, with_range
 from benchmarks.harness.pages import write_table
 from benchmarks.harness.peer_clusters import kafka_cluster, missing_peers
-from benchmarks.harness.peer_loads import TIMEOUT_S
 from benchmarks.harness.processes import resident_mb
 from benchmarks.harness.program import Bench, Section, in_turns, run
-from benchmarks.queues.systems import DistlogQueue, ShareGroup, System, nats_cluster
+from benchmarks.queues.systems import TIMEOUT_S, DistlogQueue, ShareGroup, System, nats_cluster
 from benchmarks.queues.worker import work
 from distlog import Client
 
@@ -45,8 +46,8 @@ JOB_COUNT = 20_000
 WORKER_COUNTS = (1, 8)
 SINGLE_COUNT = 100
 SINGLE_GAP_S = 0.01
-DELAYED_COUNTS = (100_000, 1_000_000)
-DELAYED = "delayed jobs"
+DELAYED_COUNT = 1_000_000
+DELAYED = f"{DELAYED_COUNT:,} delayed jobs"
 BASELINE = "without delayed jobs"
 # So many of the delayed jobs, spread over all batches, become due during the measurement.
 DUE_COUNT = 5000
@@ -192,20 +193,20 @@ def _median_ms(crew: Crew, job_count: int) -> float:
     return statistics.median(crew.late_ms(job_count))
 
 
-def delays(delayed_count: int, bench: Bench) -> list[Figure]:
-    """Measure a queue with so many delayed jobs.
+def delays(bench: Bench) -> list[Figure]:
+    """Measure a queue with many delayed jobs.
 
     It has a cluster of its own, so that its larger checkpoints do not slow the baseline.
     """
     job_count = bench.size(10, JOB_COUNT)
-    (root := bench.directory / f"delays-{delayed_count}").mkdir()
+    (root := bench.directory / "delays").mkdir()
     with running_cluster(root) as cluster, ExitStack() as stack:
         plain = Crew(stack, DistlogQueue(bench.cluster.addresses()), 1)
         crowded = Crew(stack, DistlogQueue(cluster.addresses()), 1)
         for crew in (plain, crowded):
             crew.rate(job_count)
         before_mb = {name: resident_mb(pid) for name, pid in cluster.pids.items()}
-        late_ms = _lateness_ms(bench, cluster, crowded, bench.size(20, delayed_count))
+        late_ms = _lateness_ms(bench, cluster, crowded, bench.size(20, DELAYED_COUNT))
         added_mb = {name: resident_mb(pid) - before_mb[name] for name, pid in cluster.pids.items()}
         leader_mb = added_mb.pop(cluster.roles()["leader"])
         costs_us: dict[Crew, list[float]] = {plain: [], crowded: []}
@@ -223,10 +224,9 @@ def delays(delayed_count: int, bench: Bench) -> list[Figure]:
         }
         rates = in_turns(bench, loads)
         failovers_s = [_failover_s(cluster, crowded) for _ in range(bench.size(0, bench.runs))]
-    column = f"{delayed_count:,} {DELAYED}"
     figures = [
         Figure(
-            f"other jobs, 1 worker: {column}",
+            f"other jobs, 1 worker: {DELAYED}",
             "jobs/s",
             rates["crowded"],
             rates["plain"],
@@ -234,17 +234,17 @@ def delays(delayed_count: int, bench: Bench) -> list[Figure]:
             at_least=0.9,
         ),
         Figure(
-            f"the leader's CPU time: {column}",
+            f"the leader's CPU time: {DELAYED}",
             "µs/job",
             costs_us[crowded],
             costs_us[plain],
             BASELINE,
         ),
-        Figure(f"median lateness: {column}", "ms", [statistics.median(late_ms)]),
-        Figure(f"p99 of lateness: {column}", "ms", [percentile(late_ms, 0.99)]),
-        Figure(f"the leader's added memory: {column}", "MB", [leader_mb]),
-        Figure(f"a follower's added memory: {column}", "MB", list(added_mb.values())),
-        Figure(f"from the leader's death to a delivery: {column}", "s", failovers_s),
+        Figure(f"median lateness: {DELAYED}", "ms", [statistics.median(late_ms)]),
+        Figure(f"p99 of lateness: {DELAYED}", "ms", [percentile(late_ms, 0.99)]),
+        Figure(f"the leader's added memory: {DELAYED}", "MB", [leader_mb]),
+        Figure(f"a follower's added memory: {DELAYED}", "MB", list(added_mb.values())),
+        Figure(f"from the leader's death to a delivery: {DELAYED}", "s", failovers_s),
     ]
     return [each for each in figures if each.runs]
 
@@ -299,8 +299,7 @@ def write(figures: Sequence[Figure], method: str) -> None:
     systems = (DISTLOG, SHARED, KAFKA, NATS)
     if all(_column(figures, each) for each in systems):
         write_table("queues", method, ("queue", *systems), _rows(figures, systems))
-    sizes = [f"{each:,} {DELAYED}" for each in DELAYED_COUNTS]
-    write_table("queues.delays", method, ("queue", *sizes), _rows(figures, sizes))
+    write_table("queues.delays", method, ("queue", DELAYED), _rows(figures, [DELAYED]))
 
 
 def _rows(figures: Sequence[Figure], headings: Sequence[str]) -> list[tuple[str, ...]]:
@@ -323,10 +322,7 @@ def _column(figures: Sequence[Figure], heading: str) -> dict[str, str]:
     return cells
 
 
-SECTIONS: dict[str, Section] = {
-    "peers": peers,
-    **{f"delays-{each}": partial(delays, each) for each in DELAYED_COUNTS},
-}
+SECTIONS: dict[str, Section] = {"peers": peers, "delays": delays}
 
 if __name__ == "__main__":
     run(__doc__, SECTIONS, write=write)

@@ -3,7 +3,8 @@
 Each broker has one prefork worker with two processes, late acknowledgements and Celery's default
 prefetch.  The task does nothing, and has no result.  distlog and RabbitMQ have three nodes.
 
-The peers need the Debian packages redis-server and rabbitmq-server, and `pip install redis`.
+The peers need redis-server and rabbitmq-server, from Debian or conda-forge.  Redis also needs
+`pip install redis`.
 """
 
 import contextlib
@@ -28,8 +29,10 @@ from benchmarks.harness.program import Bench, run
 from benchmarks.queues import celery_app
 
 BROKERS = DISTLOG, RABBITMQ, REDIS, SYNCED_REDIS = "distlog", "RabbitMQ", "Redis", "Redis, synced"
-# Not the program on the PATH, which switches to the user and the directories of the service.
-RABBITMQ_SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
+# Debian's program on the PATH switches to the user and the directories of the service.
+RABBITMQ_SERVER = shutil.which("/usr/lib/rabbitmq/bin/rabbitmq-server") or shutil.which(
+    "rabbitmq-server"
+)
 TIMEOUT_S = 120.0
 # Between two timed tasks, so that the acknowledgement of one does not delay the next.
 PAUSE_S = 0.01
@@ -112,7 +115,7 @@ def brokers(bench: Bench) -> list[Figure]:
 def peer_urls(bench: Bench) -> dict[str, str]:
     """Start the peers that are installed."""
     urls = {}
-    if RABBITMQ_SERVER.exists():
+    if RABBITMQ_SERVER:
         urls[RABBITMQ] = bench.enter_context(rabbitmq(bench.directory))
     else:
         print("RabbitMQ is not installed: install rabbitmq-server", file=sys.stderr)

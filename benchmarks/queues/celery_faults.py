@@ -1,7 +1,7 @@
-"""The tasks that Celery loses or repeats under faults, on distlog and on Redis.
+"""The tasks that Celery loses or redelivers under faults, on distlog and on Redis.
 
-Four threads send 20,000 tasks of 10 ms to two prefork workers with two processes each.  Each fault
-hits in the middle of its 4,000 tasks.  distlog has three nodes.  Redis has one, which syncs each
+Four threads send 5,000 tasks of 10 ms to two prefork workers with two processes each.  Each fault
+hits in the middle of its 1,000 tasks.  distlog has three nodes.  Redis has one, which syncs each
 write.  Redis needs the Debian package redis-server, and `pip install redis`.
 """
 
@@ -36,7 +36,7 @@ WORKER_COUNT = 2
 # A round ends when no task has begun for this long, and all have ended; otherwise after the second.
 QUIET_S = 5.0
 GIVE_UP_S = 25.0
-OUTCOMES = ("lost", "repeated", "held back")
+OUTCOMES = ("lost", "redelivered", "held back")
 
 
 class Distlog:
@@ -100,7 +100,7 @@ class Redis:
         self._start()
 
     def held_back(self) -> str:
-        """Return the messages that are redelivered after the visibility timeout, an hour."""
+        """Return the messages that Redis redelivers after the visibility timeout, an hour."""
         with import_module("redis").Redis(HOST, self._port) as client:
             return str(client.hvals("unacked"))
 
@@ -113,7 +113,7 @@ class Drill(contextlib.ExitStack):
         self._root = Path(tempfile.mkdtemp(dir=bench.directory))
         self._kind = kind
         self._acks_late = acks_late
-        self._task_count = bench.size(40, 4000)
+        self._task_count = bench.size(40, 1000)
         self._time_share = bench.size(0.1, 1.0)
         self._sent_count = 0
         self._notes = self._root / "notes"
@@ -178,8 +178,8 @@ class Drill(contextlib.ExitStack):
         messages = self._broker.held_back()
         held_count = sum(1 for name in missing if name in messages)
         begun = self._runs("begin")
-        repeated_count = sum(1 for name in names if begun[name] > 1)
-        counts = len(missing) - held_count, repeated_count, held_count
+        redelivered_count = sum(1 for name in names if begun[name] > 1)
+        counts = len(missing) - held_count, redelivered_count, held_count
         return dict(zip(OUTCOMES, counts, strict=True))
 
     def _send(self, name: str) -> str | None:
@@ -205,8 +205,8 @@ class Drill(contextlib.ExitStack):
 
 FAULTS = {
     "a worker's connections break for 8 s": Drill.cut_worker,
-    "the leader stands still for 8 s": Drill.pause_leader,
-    "all nodes stand still for 20 s": Drill.pause_all_nodes,
+    "the leader freezes for 8 s": Drill.pause_leader,
+    "all nodes freeze for 20 s": Drill.pause_all_nodes,
     "the leader is killed": Drill.kill_leader,
     "a worker is killed": Drill.kill_worker,
 }
@@ -248,18 +248,20 @@ def figures_of(setup: str, bench: Bench) -> list[Figure]:
 
 
 def write(figures: Sequence[Figure], method: str) -> None:
-    """Update the table of the manual, unless Redis is missing."""
+    """Update the table of the manual, with the setups that were measured."""
     cells: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for figure in figures:
         label, setup, outcome = figure.name.split(": ")
         cells[label][setup] += [f"{figure.median:g} {outcome}"] if figure.median else []
-    if all(len(each) == len(SETUPS) for each in cells.values()):
-        rows = [
-            (label, *(", ".join(each) or "0" for each in row.values()))
-            for label, row in cells.items()
-        ]
-        write_table("queues.celery_faults", method, ("fault", *SETUPS), rows)
+    rows = [
+        (label, *(", ".join(counts) or "0" for counts in row.values()))
+        for label, row in cells.items()
+    ]
+    setups = next(iter(cells.values()))
+    write_table("queues.celery_faults", method, ("fault", *setups), rows)
 
 
 if __name__ == "__main__":
+    # An exit kills the workers, which have sessions of their own.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     run(__doc__, {setup: partial(figures_of, setup) for setup in SETUPS}, write=write)

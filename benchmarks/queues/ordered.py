@@ -1,4 +1,4 @@
-"""Ordered queues, and the list of jobs.
+"""Ordered queues, beside unordered queues and consumer groups.
 
 rates: one Python worker with 16 handlers of 10 ms works off a backlog in one partition, whose keys
     are random.  An ordered queue runs in turns with an unordered one, and with a consumer group of
@@ -7,21 +7,19 @@ rates: one Python worker with 16 handlers of 10 ms works off a backlog in one pa
 blocked: a million jobs of one key wait behind a retried job.  How much memory they take on the
     leader, the rate of the other keys, and how long a new leader needs to reach those.
 
-list: a page of the jobs of a queue with a million delayed jobs, and the longest wait of another
-    call to the leader meanwhile.
-
-A whole run takes about five minutes.
+A whole run takes about four minutes.
 """
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import count, repeat
 from random import Random
 
 from benchmarks.harness.cluster import BenchCluster, running_cluster, until
-from benchmarks.harness.figures import Figure
+from benchmarks.harness.figures import Figure, with_range
+from benchmarks.harness.pages import grid, write_table
 from benchmarks.harness.processes import resident_mb
 from benchmarks.harness.program import Bench, Section, in_turns, run
 from distlog import Client
@@ -31,9 +29,7 @@ HANDLER_S = 0.01
 # By the number of keys: how many jobs a run has.
 JOB_COUNTS = {10_000: 20_000, 10: 2000, 1: 300}
 BLOCKED_COUNT = 1_000_000
-DELAYED_COUNT = 1_000_000
 OTHER_COUNT = 3000
-PAGE_COUNT = 50
 VALUE = bytes(100)
 TIMEOUT_S = 300.0
 WEEK_S = 7 * 86_400
@@ -133,6 +129,7 @@ def rates(bench: Bench) -> list[Figure]:
         target = 0.85 if key_count == max(JOB_COUNTS) else None
         ordered = runs["ordered"], runs["unordered"], "unordered"
         figures.append(Figure(f"{keys}: ordered queue", "jobs/s", *ordered, at_least=target))
+        figures.append(Figure(f"{keys}: unordered queue", "jobs/s", runs["unordered"]))
         figures.append(Figure(f"{keys}: consumer group", "jobs/s", runs["group"]))
     return figures
 
@@ -203,67 +200,24 @@ def blocked(bench: Bench) -> list[Figure]:
         runs = in_turns(bench, loads)
         failovers_s = [failover_s(cluster, crowded) for _ in range(bench.size(0, bench.runs))]
     figures = [
-        Figure(
-            "blocked jobs: the leader's added memory, beyond a follower's",
-            "MiB",
-            [added_mib],
-            at_most=32,
-        ),
-        Figure("blocked jobs: other keys", "jobs/s", runs[crowded], runs[plain], "none blocked"),
-        Figure("blocked jobs: from the leader's death to a new job", "s", failovers_s),
+        Figure("the leader's added memory", "MiB", [added_mib], at_most=32),
+        Figure("jobs of other keys", "jobs/s", runs[crowded], runs[plain], "none blocked"),
+        Figure("from the leader's death to a new job", "s", failovers_s),
     ]
     return [each for each in figures if each.runs]
 
 
-async def delay_many(topic: str, delayed_count: int, client: Client) -> None:
-    """Write delayed jobs, let the leader read them, and retry one job behind them."""
-    async with client.producer(topic) as producer:
-        for number in range(delayed_count):
-            await producer.produce(VALUE, delay_s=WEEK_S + number % 1000)
-        await producer.produce(VALUE)
-    async with client.queue(topic, group=topic) as jobs:
-        job = await anext(jobs)
-        await job.retry(WEEK_S, "smtp is down")
-
-
-async def list_pages(topic: str, client: Client) -> tuple[float, float, float]:
-    """Return the milliseconds of the first page, of a later one, and of the slowest other call."""
-    waits_s = [0.0]
-
-    async def probe() -> None:
-        while True:
-            began_at = time.monotonic()
-            await client.describe_topic(topic)
-            waits_s.append(time.monotonic() - began_at)
-
-    await client.describe_topic(topic)
-    probing = asyncio.create_task(probe())
-    began_at = time.monotonic()
-    page = await client.list_jobs(topic, count_max=200)
-    first_at = time.monotonic()
-    assert page.jobs[0].error == "smtp is down"
-    for _ in range(PAGE_COUNT):
-        page = await client.list_jobs(topic, count_max=200, cursor=page.cursor)
-    later_s = (time.monotonic() - first_at) / PAGE_COUNT
-    probing.cancel()
-    return 1000 * (first_at - began_at), 1000 * later_s, 1000 * max(waits_s)
-
-
-def listing(bench: Bench) -> list[Figure]:
-    """Measure the list of a queue with many delayed jobs, on a cluster of its own."""
-    (root := bench.directory / "list").mkdir()
-    with running_cluster(root) as cluster:
-        topic = cluster.call(new_topic)
-        cluster.call(partial(delay_many, topic, bench.size(20, DELAYED_COUNT - 1)))
-        runs = [cluster.call(partial(list_pages, topic)) for _ in range(bench.runs)]
-    names = "the first page", "a later page", "the slowest other call"
-    return [
-        Figure(f"list of delayed jobs: {name}", "ms", each)
-        for name, each in zip(names, zip(*runs, strict=True), strict=True)
+def write_tables(figures: Sequence[Figure], method: str) -> None:
+    """Write the tables of the manual."""
+    write_table("queues.ordered", method, *grid(each for each in figures if ": " in each.name))
+    rows = [
+        (each.name, with_range(each.runs, each.unit)) for each in figures if ": " not in each.name
     ]
+    headings = f"{BLOCKED_COUNT:,} blocked jobs of one key", "distlog"
+    write_table("queues.ordered.blocked", "From the same runs.", headings, rows)
 
 
-SECTIONS: dict[str, Section] = {"rates": rates, "blocked": blocked, "list": listing}
+SECTIONS: dict[str, Section] = {"rates": rates, "blocked": blocked}
 
 if __name__ == "__main__":
-    run(__doc__, SECTIONS)
+    run(__doc__, SECTIONS, write=write_tables)

@@ -17,9 +17,9 @@ from typing import Any, Protocol
 
 from benchmarks.harness.cluster import HOST, NAMES, free_ports
 from benchmarks.harness.peer_clusters import processes, until_listening
-from benchmarks.harness.peer_loads import TIMEOUT_S, create_kafka_topic
 from distlog import Client
 
+TIMEOUT_S = 30.0
 PREFETCH = 100
 # Waits this long for jobs.
 # Returns when they came, by `time.monotonic`, and the values of those whose accept was confirmed.
@@ -78,6 +78,16 @@ class DistlogQueue:
             jobs = runner.run(client.queue(name, group=name, prefetch=PREFETCH).__aenter__())
             yield lambda wait_s: runner.run(step(wait_s))
             runner.run(client.close())
+
+
+def create_kafka_topic(addresses: str, topic: str) -> None:
+    """Create a topic with one partition and three replicas."""
+    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.cimpl import NewTopic
+
+    admin = AdminClient({"bootstrap.servers": addresses, "log_level": 0})
+    new = NewTopic(topic, num_partitions=1, replication_factor=3)
+    admin.create_topics([new], operation_timeout=TIMEOUT_S)[topic].result(TIMEOUT_S)
 
 
 @dataclass(frozen=True)

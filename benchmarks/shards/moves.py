@@ -3,8 +3,9 @@
     python -m benchmarks.shards.moves
 
 Each run writes a new topic with large batches, which gives the baseline of the copy's rate.  The
-topic then moves away without a limit, and the small one moves back with a limit.  Meanwhile the
-Python client and confluent-kafka write single records to it, and Python to a topic on each shard.
+topic then moves away without a limit, and back with a limit.  Meanwhile the Python client and
+confluent-kafka write single records to it, and Python to a topic on each shard.  The topic has four
+partitions and 200 MiB, or 2 GiB with --full.
 
 delayed: a queue moves back and forth with almost as many delayed jobs as it may have.  Their state
     travels during the seal.
@@ -15,7 +16,8 @@ import json
 import os
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from random import Random
@@ -23,10 +25,9 @@ from random import Random
 from confluent_kafka import Producer
 
 from benchmarks.harness.figures import Figure, percentile
-from benchmarks.harness.processes import resident_mb
+from benchmarks.harness.pages import grid, write_table
 from benchmarks.harness.program import Bench, run
 from benchmarks.shards.scaling_cluster import ShardedCluster
-from distlog.base.display import size_text
 from distlog.client import Client
 
 TOPIC = "moving"
@@ -39,7 +40,9 @@ MOVE_TIMEOUT_S = 3600
 DELAYED_COUNT = 950_000
 WEEK_S = 7 * 86_400
 # The target and the rate limit of each kind of move.
-KINDS = {"no limit": (1, 0), "10 MiB/s": (0, 10 * MIB)}
+UNLIMITED = "no limit"
+KINDS = {UNLIMITED: (1, 0), "`--rate 10MiB`": (0, 10 * MIB)}
+IDLE = "no move"
 
 # The values of each run, by the name of a quantity.
 Runs = dict[str, list[float]]
@@ -66,13 +69,9 @@ def write_by_kafka(producer: Producer) -> None:
 async def probed(
     cluster: ShardedCluster, client: Client, kafka: Producer, work: Callable[[], Awaitable[None]]
 ) -> dict[str, float]:
-    """Do some work beside the small writers, and return what they and the nodes have suffered."""
-    memory_mb: list[float] = []
+    """Do some work beside the small writers, and return their delays."""
     delays_ms: Runs = defaultdict(list)
     is_working = True
-
-    async def note_memory() -> None:
-        memory_mb.extend(map(resident_mb, cluster.pids.values()))
 
     async def repeat(name: str, action: Callable[[], Awaitable[object]]) -> None:
         while is_working:
@@ -82,7 +81,6 @@ async def probed(
             delays_ms[name].append(1000 * (time.perf_counter() - began_at))
 
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(repeat("memory", note_memory))
         tasks.create_task(repeat("kafka", partial(asyncio.to_thread, write_by_kafka, kafka)))
         for topic in TOPIC, *OTHERS:
             tasks.create_task(repeat(topic, partial(client.produce, topic, b"probe")))
@@ -92,11 +90,9 @@ async def probed(
         is_working = False
     return {
         "seconds": taken_s,
-        "python": max(delays_ms[TOPIC]),
-        "kafka": max(delays_ms["kafka"]),
+        "longest": max(delays_ms[TOPIC] + delays_ms["kafka"]),
         "p50": max(percentile(delays_ms[each], 0.5) for each in OTHERS),
         "p99": max(percentile(delays_ms[each], 0.99) for each in OTHERS),
-        "memory": max(memory_mb),
     }
 
 
@@ -118,7 +114,7 @@ def sealed_ms(cluster: ShardedCluster) -> float:
 
 
 async def measure(
-    cluster: ShardedCluster, size: int, kinds: list[str], idle_s: float, runs: Runs, client: Client
+    cluster: ShardedCluster, size: int, idle_s: float, runs: Runs, client: Client
 ) -> None:
     for shard, topic in enumerate(OTHERS):
         await client.create_topic(topic, shards=shard, exist_ok=True)
@@ -126,8 +122,8 @@ async def measure(
     settings = {"bootstrap.servers": cluster.first.addresses("kafka"), "enable.idempotence": True}
     kafka = Producer(settings | {"log_level": 0})
     await asyncio.to_thread(write_by_kafka, kafka)
-    works = {"idle": partial(asyncio.sleep, idle_s)}
-    works |= {kind: partial(move, client, *KINDS[kind]) for kind in kinds}
+    works = {IDLE: partial(asyncio.sleep, idle_s)}
+    works |= {kind: partial(move, client, *KINDS[kind]) for kind in KINDS}
     for kind, work in works.items():
         await asyncio.to_thread(os.sync)
         for name, value in (await probed(cluster, client, kafka, work)).items():
@@ -137,38 +133,35 @@ async def measure(
     await client.delete_topic(TOPIC)
 
 
-def figures_of(size: int, kinds: list[str], runs: Runs) -> list[Figure]:
-    rates = [size / MIB / each for each in runs["no limit seconds"]]
-    title = f"{size_text(size)}, no limit: rate"
-    figures = [Figure(title, "MiB/s", rates, runs["writes"], "large writes", at_least=0.5)]
-    for kind in kinds:
-        title = f"{size_text(size)}, {kind}"
-        figures.append(Figure(f"{title}: from seal to release", "ms", runs[f"{kind} sealed"]))
-        for name, client in ("python", "Python"), ("kafka", "confluent-kafka"):
-            pauses = runs[f"{kind} {name}"]
-            figures.append(Figure(f"{title}: longest write, {client}", "ms", pauses, at_most=1000))
-        for name, text, unit in (
-            ("p50", "other topics, p50", "ms"),
-            ("p99", "other topics, p99", "ms"),
-            ("memory", "memory of the largest node", "MB"),
-        ):
-            found = runs[f"{kind} {name}"]
-            figures.append(Figure(f"{title}: {text}", unit, found, runs[f"idle {name}"], "no move"))
+def figures_of(size: int, runs: Runs) -> list[Figure]:
+    figures = []
+    for kind in KINDS:
+        rates = [size / MIB / seconds for seconds in runs[f"{kind} seconds"]]
+        rate = Figure(f"copy rate: {kind}", "MiB/s", rates)
+        if kind == UNLIMITED:
+            rate = replace(rate, baseline_runs=runs["writes"], baseline_name="writes", at_least=0.5)
+        figures += [rate, Figure(f"the topic is sealed for: {kind}", "ms", runs[f"{kind} sealed"])]
+    for kind in (*KINDS, IDLE):
+        longest = runs[f"{kind} longest"]
+        figures += [
+            Figure(f"longest write to the topic: {kind}", "ms", longest, at_most=1000),
+            Figure(f"writes to other topics, p50: {kind}", "ms", runs[f"{kind} p50"]),
+            Figure(f"writes to other topics, p99: {kind}", "ms", runs[f"{kind} p99"]),
+        ]
     return figures
 
 
-def section(size: int, kinds: list[str], bench: Bench) -> list[Figure]:
-    size = bench.size(2 * MIB, size)
+def records(bench: Bench) -> list[Figure]:
+    size = bench.size(2, 200, 2048) * MIB
     # Deleted copies stay until the next checkpoint.
     bench.require_space(10 * size)
     runs: Runs = defaultdict(list)
-    # Each size gets new nodes, because a process seldom gives memory back.
     with Bench(bench.directory, bench.scale, bench.runs) as own:
         cluster = ShardedCluster(own, 2)
         for _ in range(bench.runs):
             cluster.first.settle()
-            cluster.first.call(partial(measure, cluster, size, kinds, bench.size(0.2, 3.0), runs))
-    return figures_of(size, kinds, runs)
+            cluster.first.call(partial(measure, cluster, size, bench.size(0.2, 3.0), runs))
+    return figures_of(size, runs)
 
 
 async def fill_queue(delayed_count: int, client: Client) -> None:
@@ -197,15 +190,16 @@ def delayed(bench: Bench) -> list[Figure]:
             cluster.first.settle()
             cluster.first.call(partial(move_queue, target))
             pauses_ms.append(sealed_ms(cluster))
-    title = f"{delayed_count:,} delayed jobs: from seal to release"
+    title = f"a queue with {delayed_count:,} delayed jobs is sealed for: {UNLIMITED}"
     return [Figure(title, "ms", pauses_ms, at_most=1000)]
 
 
-SECTIONS = {
-    "small": partial(section, 200 * MIB, list(KINDS)),
-    "large": partial(section, 2048 * MIB, ["no limit"]),
-    "delayed": delayed,
-}
+def write(figures: Sequence[Figure], method: str) -> None:
+    """Write the table of the manual."""
+    write_table("shards.moves", method, *grid(figures))
+
+
+SECTIONS = {"records": records, "delayed": delayed}
 
 if __name__ == "__main__":
-    run(__doc__, SECTIONS)
+    run(__doc__, SECTIONS, write=write)

@@ -4,24 +4,32 @@ The bucket is a small server in this process.  A request takes 30 ms, and a conn
 80 MB/s.  One node has records of 16 KiB.  The times include the start of each command.
 
 history  512 MiB in segments of 64 MiB, the default.  Only the bucket has the sealed ones.
-local    The same on the node's disk.
 small    64 MiB in segments of 1 MiB, on the node's disk.
 """
 
 import asyncio
 import os
+import re
+import subprocess
+import sys
 import time
 from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
 
-from benchmarks.harness.cluster import NAMES, running_cluster, until
+from benchmarks.harness.cluster import DISTLOG, NAMES, running_cluster, until
 from benchmarks.harness.figures import Figure
+from benchmarks.harness.pages import grid, write_table
 from benchmarks.harness.program import Bench, run
 from benchmarks.nodes.operations import start_voter
-from benchmarks.storage.backup_memory import peak_mb
-from benchmarks.storage.tiered import MIB, RECORD_SIZE, TOPIC, write
+from distlog.client import Client
 from tests.support.s3_double import S3Double
 from tests.support.stores import BUCKET, KEYS
 
+MIB = 1 << 20
+TOPIC = "history"
+RECORD_SIZE = 16 << 10
+SAMPLE_INTERVAL_S = 0.05
 LATENCY_S = 0.03
 RATE = 80e6
 
@@ -32,6 +40,30 @@ def pace(request) -> None:
         first, last = map(int, wanted.removeprefix("bytes=").split("-"))
         size += last + 1 - first
     time.sleep(LATENCY_S + size / RATE)
+
+
+async def write_records(client: Client, size: int) -> None:
+    records = [os.urandom(RECORD_SIZE) for _ in range(MIB // RECORD_SIZE)]
+    async with client.producer(TOPIC) as producer:
+        for _ in range(size // MIB):
+            await producer.produce_many(records)
+
+
+def peak_mb(*arguments: str) -> float:
+    """Run a command, and return the kernel's high-water mark of its resident memory.
+
+    `ru_maxrss` would include the memory that this process had at the fork.
+    """
+    peak_kib = 0
+    with subprocess.Popen([sys.executable, *DISTLOG, *arguments], stdout=sys.stderr) as command:
+        while command.poll() is None:
+            status = Path(f"/proc/{command.pid}/status").read_text()
+            if found := re.search(r"VmHWM:\s+(\d+)", status):
+                peak_kib = int(found[1])
+            time.sleep(SAMPLE_INTERVAL_S)
+    if command.returncode:
+        raise SystemExit(f"`distlog {arguments[0]}` has failed")
+    return peak_kib * 1024 / 1e6
 
 
 def rates(
@@ -56,7 +88,7 @@ def rates(
     cluster.call(
         lambda client: client.create_topic(TOPIC, segment_size_max=segment_size, configs=configs)
     )
-    cluster.call(lambda client: write(client, range(size // RECORD_SIZE)))
+    cluster.call(lambda client: write_records(client, size))
 
     async def is_moved() -> bool:
         # The active segments of this topic and of the default topic stay.
@@ -87,22 +119,26 @@ def rates(
         for key in [key for key in server.objects if not key.startswith("history/")]:
             del server.objects[key]
     kind = f"{'archived' if is_tiered else 'local'} segments of {segment_size // MIB} MiB"
-    return [Figure(f"{kind}: {name}", unit, values) for (name, unit), values in found.items()]
+    return [Figure(f"`{name}`: {kind}", unit, values) for (name, unit), values in found.items()]
 
 
 def history(bench: Bench) -> list[Figure]:
     return rates(bench, 512 * MIB, 64 * MIB, is_tiered=True)
 
 
-def local(bench: Bench) -> list[Figure]:
-    return rates(bench, 512 * MIB, 64 * MIB)
-
-
 def small(bench: Bench) -> list[Figure]:
     return rates(bench, 64 * MIB, MIB)
 
 
-SECTIONS = {"history": history, "local": local, "small": small}
+def write(figures: Sequence[Figure], method: str) -> None:
+    """Write the table of the manual."""
+    peak = max(run for figure in figures if figure.unit == "MB" for run in figure.runs)
+    method += f" No command needed more than {peak:.0f} MB of memory."
+    table = grid((figure for figure in figures if figure.unit == "MB/s"), "command")
+    write_table("storage.backup_rates", method, *table)
+
+
+SECTIONS = {"history": history, "small": small}
 
 if __name__ == "__main__":
-    run(__doc__, SECTIONS)
+    run(__doc__, SECTIONS, write=write)

@@ -3,6 +3,7 @@
 The disks have a limited rate, as cloud volumes do.
 
 Each disk is a loop device in memory, and a cgroup limits the rate at which the nodes write to it.
+Some of the kernel's own writes escape that limit, which favours the single disk.
 Needs Linux, root and 6 GiB of memory.
 """
 
@@ -12,12 +13,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from benchmarks.harness.cluster import NAMES, BenchCluster
 from benchmarks.harness.figures import Figure
+from benchmarks.harness.pages import grid, write_table
 from benchmarks.harness.program import Bench, run
 
 MIB = 1 << 20
@@ -146,20 +148,19 @@ def rates(bench: Bench) -> list[Figure]:
         two.append(measure(bench, is_split=True))
     (one_rates, one_disk) = zip(*one, strict=True)
     (two_rates, two_disks) = zip(*two, strict=True)
-    disks = f"of {RATE // MIB} MiB/s a node"
+    written = "records of 1 KiB"
     return [
-        Figure(f"1 KiB records, one disk {disks}", "MiB/s", one_rates),
-        Figure(
-            f"1 KiB records, two disks {disks}",
-            "MiB/s",
-            two_rates,
-            one_rates,
-            "one disk",
-            at_least=1.7,
-        ),
-        Figure("the busiest disk, with one a node", "MiB/s", one_disk),
-        Figure("the busiest disk, with two a node", "MiB/s", two_disks),
+        Figure(f"one: {written}", "MiB/s", one_rates),
+        Figure(f"two: {written}", "MiB/s", two_rates, one_rates, "one disk", at_least=1.7),
+        Figure("one: the busiest disk", "MiB/s", one_disk),
+        Figure("two: the busiest disk", "MiB/s", two_disks),
     ]
+
+
+def write(figures: Sequence[Figure], method: str) -> None:
+    """Write the table of the manual."""
+    method += f" A cgroup limits each disk to {RATE // MIB} MiB/s."
+    write_table("storage.journal_disk", method, *grid(figures, "disks of each node"))
 
 
 if __name__ == "__main__":
@@ -168,4 +169,4 @@ if __name__ == "__main__":
     else:
         # An exit unmounts the disks and removes the cgroup.
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-        run(__doc__, {"rates": rates})
+        run(__doc__, {"rates": rates}, write=write)

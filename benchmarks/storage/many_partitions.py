@@ -5,6 +5,7 @@ kill  The same from SIGKILL.
 join  From the start of a second node until it votes.
 
 The signal comes at the worst moment: each partition has a record that no checkpoint has.
+A pause replaces each sync, so `--directory /dev/shm` keeps the real disk out of the times.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from pathlib import Path
 
 from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster, until
 from benchmarks.harness.figures import Figure, table
+from benchmarks.harness.pages import grid, write_table
 from benchmarks.harness.processes import OtherLoad
 from benchmarks.harness.program import Bench, method_of, parser_of
 from benchmarks.harness.releases import Version
@@ -125,6 +127,12 @@ SECTIONS: dict[str, Callable[[Nodes], dict[str, float]]] = {
     "kill": partial(Nodes.restart, end=BenchCluster.kill),
     "join": Nodes.join,
 }
+LABELS = {
+    "stop": "from SIGTERM until the node serves all records again",
+    "kill": "the same from SIGKILL",
+    "join": "from the start of a new node until it votes",
+}
+KINDS = {"elapsed": "", "CPU time": ", CPU time"}
 
 
 def measure(bench: Bench, version: Version, section: str, count: int) -> dict[str, float]:
@@ -158,7 +166,7 @@ def figures_of(bench: Bench, version: Version, section: str, counts: Sequence[in
     figures = []
     for kind in runs[few][0]:
         for count in counts:
-            name = f"{section} at {count:,} partitions, {kind}"
+            name = f"{LABELS[section]}{KINDS[kind]}: {count:,} partitions"
             times = [each[kind] for each in runs[count]]
             if count == few:
                 figures.append(Figure(name, "s", times))
@@ -170,7 +178,7 @@ def figures_of(bench: Bench, version: Version, section: str, counts: Sequence[in
 
 
 def main() -> None:
-    parser = parser_of(__doc__, SECTIONS, can_write=False)
+    parser = parser_of(__doc__, SECTIONS, can_write=True)
     parser.add_argument("--release", metavar="COMMIT", help="measure this commit instead")
     parser.add_argument("--partitions", nargs="+", type=int, default=[1000, 10_000])
     parser.set_defaults(runs=3)
@@ -180,9 +188,16 @@ def main() -> None:
         bench = Bench(Path(directory), "quick" if options.quick else "normal", options.runs)
         version = Version(bench.directory, options.release)
         counts = bench.size([4, 40], options.partitions)
-        for section in options.only or SECTIONS:
-            print(f"{table(figures_of(bench, version, section, counts))}\n", flush=True)
-    print(method_of(bench.runs, other_load))
+        figures = [
+            figure
+            for section in options.only or SECTIONS
+            for figure in figures_of(bench, version, section, counts)
+        ]
+    method = method_of(bench.runs, other_load)
+    print(f"{method}\n\n{table(figures)}")
+    if options.write and not (options.only or options.quick or options.release):
+        elapsed = (figure for figure in figures if KINDS["CPU time"] not in figure.name)
+        write_table("storage.many_partitions", method, *grid(elapsed))
 
 
 if __name__ == "__main__":

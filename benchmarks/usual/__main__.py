@@ -233,7 +233,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             )
             print(f"{method}\n\n{results.comparison()}", flush=True)
         if options.write and DISTLOG in options.systems and not (options.only or options.quick):
-            results.write(method, is_full=options.full)
+            results.write(method)
     if any(problem.startswith("failed") for _, _, problem in results.problems):
         raise SystemExit("some loads have failed")
 

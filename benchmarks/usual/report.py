@@ -50,7 +50,7 @@ def delay_rows(partition_count: int, bound: float) -> dict[str, Row]:
     }
 
 
-# The three tables of the manual.  A key is the name of a load and of one of its results.
+# The two tables of the manual.  A key is the name of a load and of one of its results.
 HEADLINE = {
     "small-1 rate": Row("write 100 B, 1 partition", "records/s", Target(KAFKA_SYNCED, 1.1)),
     "small-16 rate": Row("write 100 B, 16 partitions", "records/s", Target(KAFKA, 2.2)),
@@ -67,6 +67,7 @@ COSTS = {
     "unread-16 follower": Row(f"{STEADY} without a consumer, 16 partitions: a follower", CORE),
     MEMORY: Row("peak memory of a node, without mapped files", "MiB"),
 }
+# Only printed, with --full.
 FURTHER = {
     "small-256 rate": Row("write 100 B, 256 partitions", "records/s", Target(KAFKA, 2)),
     **delay_rows(256, 0.1),
@@ -119,15 +120,13 @@ class Results:
         )
         return "\n\n".join(filter(None, parts))
 
-    def write(self, method: str, *, is_full: bool = False) -> None:
+    def write(self, method: str) -> None:
         """Write the tables and the plot of the manual, which describes only today's distlog."""
         systems = [system for system in self._systems if system != RELEASE]
         text = f"{method} {self._notes(systems)}".strip()
         write_table("usual", text, *self._table(HEADLINE, systems))
-        same = "From the same runs as the first table."
+        same = "From the same runs as the table of Kafka's clients."
         write_table("usual.costs", same, *self._table(COSTS, [DISTLOG]))
-        if is_full:
-            write_table("usual.full", text, *self._table(FURTHER, systems))
         panels = {}
         for key, row in HEADLINE.items():
             better = "less" if row.unit == "ms" else "more"

@@ -233,11 +233,6 @@ class History:
     async def slow_queue(self):
         await self.queue(SLOW_RATE)
 
-    async def ordered_queue(self):
-        configs = AT_ONCE | {"distlog.order.enable": "true"}
-        await self.log.queue_admin.configure(self._name, configs)
-        await self._take_all(0)
-
     async def _find_delays(self):
         configs = {"share.auto.offset.reset": "earliest", "distlog.delays.enable": "true"}
         await self.log.queue_admin.configure(self._name, configs)

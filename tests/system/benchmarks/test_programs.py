@@ -11,51 +11,30 @@ from typing import BinaryIO
 
 import pytest
 
-from benchmarks.client import (
-    compression,
-    frames,
-    many_clients,
-    one_address,
-    ordinary,
-    shared_client,
-    speed,
-)
+from benchmarks.client import compression, ordinary, shared_client
 from benchmarks.harness import cluster
 from benchmarks.harness.program import Bench, Section
 from benchmarks.harness.releases import Version
-from benchmarks.kafka import mirror, rebalance
-from benchmarks.nodes import console, operations, overhead, pauses, quotas, schemas, scrape
+from benchmarks.kafka import mirror
+from benchmarks.nodes import memory, operations, quotas
 from benchmarks.profiles import request_growth, where_time_goes
 from benchmarks.queues import __main__ as queues
-from benchmarks.queues import celery_brokers, celery_faults, ordered, waiting_jobs
+from benchmarks.queues import celery_brokers, celery_faults, ordered
 from benchmarks.shards import moves
-from benchmarks.storage import __main__ as storage
-from benchmarks.storage import history as storage_history
-from benchmarks.storage import keys, many_partitions, replay, tiered
+from benchmarks.storage import backup_rates, keys, many_partitions
 from benchmarks.stubs import __main__ as stubs
-from benchmarks.survey import __main__ as survey
 from benchmarks.usual import __main__ as usual
 from benchmarks.usual.loads import LOADS, Load
 from tests.support import prepared
 from tests.support.process_cluster import DISTLOG
-from tests.support.released import LAST_RELEASE
 
 pytestmark = pytest.mark.full
 SECTIONS = {
-    **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
-    "storage_history-calls": storage_history.calls,
-    "scrape": scrape.SECTIONS["pages"],
-    "schemas-registrations": schemas.registrations,
-    "console-large": console.large,
     **{f"ordinary-{name}": section for name, section in ordinary.SECTIONS.items()},
-    "frames-scan": frames.scan,
     "compression": compression.compression,
-    "rebalance-consumer": rebalance.SECTIONS["consumer"],
-    "many_clients-commits": many_clients.commits,
-    "moves-small": moves.SECTIONS["small"],
-    "one_address-records": one_address.records,
+    **{f"memory-{name}": memory.SECTIONS[name] for name in ("producers", "compaction")},
+    "moves-records": moves.records,
     "operations-failover": operations.failover,
-    "tiered-history": tiered.history,
     **{f"keys-{name}": section for name, section in keys.SECTIONS.items()},
     "where_time_goes-consume": where_time_goes.consume,
 }
@@ -90,9 +69,16 @@ def test_section_measures(section: Section, bench: Bench) -> None:
     assert len({figure.name for figure in figures}) == len(figures)
 
 
-@pytest.mark.parametrize("job", ["deletion", "compaction"])
-def test_pauses_are_measured(job: str, bench: Bench) -> None:
-    assert all(figure.median > 0 for figure in pauses.SECTIONS[job](bench))
+def test_memory_of_schemas_is_measured(bench: Bench) -> None:
+    # The memory may not grow measurably at this size.
+    assert [figure.unit for figure in memory.schemas(bench)] == ["MiB"]
+
+
+def test_backup_rates_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in backup_rates.KEYS.items():
+        monkeypatch.setenv(name, value)
+    with Bench(bench.directory, "quick", 1) as own:
+        assert [figure.median > 0 for figure in backup_rates.small(own)] == [True] * 6
 
 
 @pytest.mark.parametrize("section", ["stop", "join"])
@@ -115,23 +101,6 @@ def test_shared_client_survives_a_failover(capsys: pytest.CaptureFixture[str]) -
     assert "| flush | " in out
 
 
-def test_overhead_runs_every_load(bench: Bench) -> None:
-    found = overhead.loads(bench, bench.cluster)
-    assert list(found) == list(overhead.UNITS)
-    assert min(found.values()) > 0
-
-
-def test_speed_leaves_out_missing_peers(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    missing = {"etcd": "install etcd-server"}
-    monkeypatch.setattr(speed, "missing_peers", lambda: missing)
-    figures = speed.figures_of(speed.measure(bench))
-    assert "etcd is not installed: install etcd-server" in capsys.readouterr().err
-    assert len(figures) == len(speed.UNITS)
-    assert all(figure.median > 0 for figure in figures)
-
-
 def test_usual_loads_survive_failure_and_missing_java(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -152,21 +121,9 @@ def test_usual_loads_survive_failure_and_missing_java(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_survey_leaves_out_missing_peers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(survey, "missing_peers", lambda: {"Redis"})
-    options = ["--quick", "--directory", str(tmp_path), "--release", LAST_RELEASE]
-    survey.main([*options, "--only", "tables"])
-    headings, _, row = capsys.readouterr().out.splitlines()[2:]
-    assert headings.endswith(f"| {LAST_RELEASE}: ratios; elapsed |")
-    assert row.startswith("| open a table | confluent-kafka | ")
-    assert list(tmp_path.iterdir()) == []
-
-
 def test_queues_run_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queues, "missing_peers", lambda: {"Kafka": "", "NATS": ""})
-    figures = [*queues.peers(bench), *queues.delays(queues.DELAYED_COUNTS[0], bench)]
+    figures = [*queues.peers(bench), *queues.delays(bench)]
     # Memory and CPU time may not grow measurably at this size.
     timed = [each for each in figures if each.unit in ("jobs/s", "ms")]
     assert [each.median > 0 for each in timed] == [True] * 7
@@ -174,12 +131,7 @@ def test_queues_run_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch)
 
 def test_ordered_queues_run(bench: Bench) -> None:
     figures = [each for section in ordered.SECTIONS.values() for each in section(bench)]
-    assert [each.median > 0 for each in figures if each.unit != "MiB"] == [True] * 6
-
-
-def test_waiting_jobs_run_without_redis(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiting_jobs, "find_spec", lambda _: None)
-    assert [each.median > 0 for each in waiting_jobs.costs(bench)] == [True] * 8
+    assert [each.median > 0 for each in figures if each.unit != "MiB"] == [True] * 4
 
 
 def test_celery_runs_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -204,12 +156,6 @@ def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> N
     names = "librdkafka, single records", "librdkafka, compressed batches"
     monkeypatch.setattr(quotas, "LOADS", {name: quotas.LOADS[name] for name in names})
     assert [each.unit for each in quotas.request_time(bench)] == ["%"] * 4
-
-
-def test_replay_prints_each_reader(capsys: pytest.CaptureFixture[str]) -> None:
-    replay.main(["--size", "1", "--partitions", "2", "--stores", "slow"])
-    rows = capsys.readouterr().out.splitlines()[2:]
-    assert [row.split()[1] for row in rows] == list(replay.READERS)
 
 
 def test_request_growth_prints_each_request(capsys: pytest.CaptureFixture[str]) -> None:

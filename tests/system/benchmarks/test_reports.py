@@ -12,17 +12,16 @@ from typing import cast
 
 import pytest
 
-from benchmarks.client import speed
 from benchmarks.harness import processes
 from benchmarks.harness.figures import Figure, number, table
-from benchmarks.harness.pages import PAGE, PLOT, ROOT, write_plot, write_table
+from benchmarks.harness.pages import PAGE, PLOT, ROOT, grid, wrapped, write_plot, write_table
 from benchmarks.harness.program import Bench, run
 from benchmarks.harness.rest import held_files
 from benchmarks.profiles.instrumented import REST, part_of
 from benchmarks.shards import scaling
 from benchmarks.usual import report as usual_report
 
-MARKED = "before\n<!-- benchmarks.client.speed writes from here -->\n{}\n<!-- to here -->\nafter\n"
+MARKED = "before\n<!-- benchmarks.stubs writes from here -->\n{}\n<!-- to here -->\nafter\n"
 
 
 @pytest.mark.parametrize(
@@ -49,14 +48,6 @@ def test_numbers_have_three_digits() -> None:
     assert [number(each) for each in values] == ["0.0123", "1.23", "12.3", "100", "1,230,000"]
 
 
-def test_speed_target_needs_its_peer() -> None:
-    runs = {speed.DISTLOG: [dict.fromkeys(speed.UNITS, 1.4)]}
-    assert {figure.is_met for figure in speed.figures_of(runs)} == {None}
-    runs[speed.ETCD] = [dict.fromkeys(speed.UNITS, 1.0) | {speed.AT_LEADER: 1.2}]
-    missed = [figure.name for figure in speed.figures_of(runs) if figure.is_met is False]
-    assert missed == [speed.ONE, speed.AT_FOLLOWER]
-
-
 def test_usual_targets_need_their_baselines() -> None:
     results = usual_report.Results(["distlog", "release"], "abc123")
     for key, value in (("java-1 rate", 30), ("small-256 record", 2), ("small-2560 record", 5)):
@@ -73,9 +64,7 @@ def test_manual_leaves_out_the_release(tmp_path: Path, monkeypatch: pytest.Monke
     readme = tmp_path / "README.md"
     label = "write 100 B, 1 partition"
     page.parent.mkdir(parents=True)
-    page.write_text(
-        MARKED.replace("client.speed", "usual") + MARKED.replace("client.speed", "usual.costs")
-    )
+    page.write_text(MARKED.replace("stubs", "usual") + MARKED.replace("stubs", "usual.costs"))
     readme.write_text(f"| {label} | 0 |")
     monkeypatch.setattr(usual_report, "write_table", partial(write_table, root=tmp_path))
     plots: list[object] = []
@@ -98,7 +87,7 @@ def test_write_replaces_table_and_headline(tmp_path: Path) -> None:
     page.parent.mkdir(parents=True)
     page.write_text(MARKED.format("old"))
     readme.write_text("| read | 1 MB/s |\n| other | 2 |\n| read | 1 | 2 |\n")
-    write_table("client.speed", "Method.", ["", "a", "b"], [["read", "3 MB/s", "4 MB/s"]], tmp_path)
+    write_table("stubs", "Method.", ["", "a", "b"], [["read", "3 MB/s", "4 MB/s"]], tmp_path)
     written = "\n|  | a | b |\n|---|---|---|\n| read | 3 MB/s | 4 MB/s |\n\nMethod.\n"
     assert page.read_text() == MARKED.format(written)
     assert readme.read_text() == "| read | 3 MB/s |\n| other | 2 |\n| read | 3 MB/s | 4 MB/s |\n"
@@ -126,8 +115,29 @@ def test_readme_repeats_figures_of_the_manual() -> None:
     assert rows
     medians = re.sub(r" \([\d.,]+ to [\d.,]+\)", "", page)
     assert [row for row in rows if row not in medians] == []
-    for name in ("usual", "usual.costs", "client.speed", "nodes.operations"):
-        assert f"<!-- benchmarks.{name} writes from here -->" in page
+
+
+def test_each_table_has_a_program() -> None:
+    sources = "".join(path.read_text("utf-8") for path in (ROOT / "benchmarks").rglob("*.py"))
+    written = re.findall(r'write_table\(\s*"([\w.]+)"', sources)
+    marked = re.findall(r"<!-- benchmarks\.(\S+) writes", (ROOT / PAGE).read_text("utf-8"))
+    assert sorted(marked) == sorted(written)
+
+
+def test_figures_are_from_a_supported_python() -> None:
+    minors = re.findall(r"Python\s3\.(\d+)", (ROOT / PAGE).read_text("utf-8"))
+    assert min(map(int, minors)) >= 14
+
+
+@pytest.mark.parametrize("word", ["2027-01-09", "1234567 %"])
+def test_method_is_wrapped_between_words(word: str) -> None:
+    assert wrapped(f"{'x' * 92} {word}") == f"{'x' * 92}\n{word}"
+
+
+def test_grid_leaves_missing_cells_empty() -> None:
+    figures = [Figure("a: x", "s", [1, 2, 4]), Figure("a: y", "s", [5]), Figure("b: y", "", [6])]
+    rows = [["a", "2 s (1 to 4)", "5 s"], ["b", "", "6"]]
+    assert grid(figures, "load") == (["load", "x", "y"], rows)
 
 
 def test_plot_is_a_picture(tmp_path: Path) -> None:
@@ -199,11 +209,9 @@ def test_scaling_counts_only_saturated_leaders(used, busy_percent, counts):
 
 
 def test_scaling_writes_ratios_into_the_manual(tmp_path):
-    name = "docs/change/measurements.md"
     (tmp_path / scaling.PLOT).parent.mkdir(parents=True)
-    page = tmp_path / name
-    page.parent.mkdir(parents=True)
-    page.write_bytes((ROOT / name).read_bytes())
+    page = tmp_path / PAGE
+    page.write_bytes((ROOT / PAGE).read_bytes())
     (tmp_path / "README.md").write_text("")
     gains = scaling.gain_figures("writes", {1: [50], 2: [95], 3: [120]}, at_least=2.5)
     assert [each.is_met for each in gains] == [None, None, False]
