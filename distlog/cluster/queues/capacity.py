@@ -160,7 +160,7 @@ class Capacity:
         delay_ms = self._delay_ms(block.due_ms)
         if delay_ms > DELAY_MS_MAX + CLOCK_SKEW_MS:
             problem = (
-                f"{delay_ms // 86_400_000} days are more than 30: "
+                f"{delay_ms / 86_400_000:.2f} days are more than 30: "
                 "check the unit of the time, and the clocks"
             )
             raise InvalidRequest("delay", problem)
