@@ -4,6 +4,7 @@ import importlib
 import inspect
 import math
 import re
+import textwrap
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -132,7 +133,7 @@ def errors_page() -> Iterator[str]:
         code = status.CODES.get(error, grpc.StatusCode.INTERNAL).name
         kafka = f" Kafka: {kafka_names(error)}." if kafka_names(error) else ""
         yield error_section(error)
-        yield f"\nRetry: {repeats(error)}. gRPC: `{code}`.{kafka}"
+        yield "\n" + wrapped(f"Retry: {repeats(error)}. gRPC: `{code}`.{kafka}")
     yield OTHERS_HEAD
     for error in all_errors():
         if error not in answered:
@@ -146,7 +147,7 @@ def error_tree() -> Iterator[str]:
     for error in filter(subclasses_of, children):
         yield from error_branch(error, "  ")
     leaves = [error_link(error) for error in children if not subclasses_of(error)]
-    yield f"  - without subclasses: {', '.join(leaves)}"
+    yield wrapped(f"  - without subclasses: {', '.join(leaves)}", indent="    ")
 
 
 def error_branch(error: type[DistlogError], indent: str) -> Iterator[str]:
@@ -164,7 +165,11 @@ def error_link(error: type[DistlogError]) -> str:
 
 
 def error_section(error: type[DistlogError]) -> str:
-    return f"\n### {error.reason}\n\n{meaning_of(error)}"
+    return f"\n### {error.reason}\n\n{wrapped(meaning_of(error))}"
+
+
+def wrapped(text: str, indent: str = "") -> str:
+    return textwrap.fill(text, 100, subsequent_indent=indent, break_on_hyphens=False)
 
 
 def kafka_names(error: type[DistlogError]) -> str:

@@ -21,6 +21,7 @@ LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 REFERENCE = re.compile(r"(docs/[\w/-]+\.md)#?([\w-]*)")
 FILE = re.compile(r"`((?:benchmarks|deploy|distlog|docs|examples|proto|tests)/[\w./@*-]+)`")
 TARGET = re.compile(r"^([a-z0-9 -]+):(?!=)", re.M)
+UNBROKEN = re.compile(r"`[^`]*`|\[[^\]]*\]")
 MAKE = re.compile(r"\bmake ([a-z][\w-]*)")
 
 
@@ -193,3 +194,12 @@ def test_the_raft_library_is_pinned_to_one_version() -> None:
     assert [each for each in project["dependencies"] if "pysyncobj" in each] == [
         "pysyncobj==0.3.17"
     ]
+
+
+@pytest.mark.parametrize("page", [*PAGES, INDEX, *DECISIONS], ids=lambda page: page.name)
+def test_prose_has_100_columns(page: Path) -> None:
+    lines = BLOCK.sub("", page.read_text("utf-8")).splitlines()
+    prose = [line for line in lines if not line.lstrip().startswith(("|", "#", "!["))]
+    # A link or a piece of code may be too long for any line.
+    wide = [line for line in prose if len(line) > 100 and " " in UNBROKEN.sub("", line).strip()]
+    assert wide == []

@@ -856,18 +856,17 @@ def document() -> Iterator[str]:
     yield from (
         "# Metrics",
         "",
-        "A node serves its metrics in the format of Prometheus at `/metrics` on its "
-        "`--http-listen` address. `make metrics` generates this",
-        "page from `distlog/node/monitoring/metrics.py`.",
+        "A node serves its metrics in the format of Prometheus at `/metrics` on its",
+        "`--http-listen` address. `make metrics` generates this page from",
+        "`distlog/node/monitoring/metrics.py`.",
         "",
-        "A metric has no sample if its part of the node does not exist. For example, only the "
-        "leader knows the lag of followers. Counters",
-        "start at 0 with the process. Those of consensus start again when a node replaces its "
-        "state by a copied one.",
+        "A metric has no sample if its part of the node does not exist. For example, only the",
+        "leader knows the lag of followers. Counters start at 0 with the process. Those of",
+        "consensus start again when a node replaces its state by a copied one.",
         "",
-        "The nodes of data shards add the label `shard` to every metric; those of shard 0 do "
-        "not. The metrics of topics, lag and queues",
-        "cover only the partitions of the node's own shard, so add them up over the shards.",
+        "The nodes of data shards add the label `shard` to every metric; those of shard 0 do not.",
+        "The metrics of topics, lag and queues cover only the partitions of the node's own shard,",
+        "so add them up over the shards.",
     )
     for chapter in CHAPTERS:
         yield from (
