@@ -34,7 +34,11 @@ export function accessView({ root, signal }) {
           Action: (each) => (each.role ? "act as" : badge(each.action.replace(DENY, "").replace("*", "everything"))),
           Resource: (each) => h("code", {}, each.role || each.resource),
         })
-      : empty("No ACL rules", "Every client that can connect may do everything. Begin with a rule for yourself.", "distlog acl add alice '*' '*'"),
+      : empty(
+          "No ACL rules",
+          "Every client that can connect may do everything. Begin with a rule for yourself.",
+          "distlog acl add alice '*' '*'",
+        ),
   );
   root.append(heading("Access", "Users and their permissions"), section("Users", users), section("ACL rules", rules));
 }
