@@ -69,7 +69,7 @@ async def test_identical_nodes_form_a_cluster(steps: Steps) -> None:
     await have(cluster, await write(cluster), "n1", "n2", "n3")
 
 
-@follows("Remove a node", 1)
+@follows("Remove (decommission) a node", 1)
 async def test_leader_leaves_and_exits(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
@@ -147,7 +147,7 @@ async def test_a_cluster_of_one_grows_to_three(steps: Steps) -> None:
     await have(cluster, records, "n1", "n2", "n3")
 
 
-@follows("Remove a node")
+@follows("Remove (decommission) a node")
 async def test_cluster_continues_after_leader_removal(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
