@@ -94,6 +94,8 @@ def test_fault_waits_for_a_stalled_follower(distlog_cluster):
     stall_end = threading.Timer(STALL_S, nodes._supervisor.signal, (name, signal.SIGCONT))
     with SyncClient(others) as log:
         log.produce(nodes.topic, b"first")
+        # A fault waits only for connected followers, and this one may have just started.
+        assert [record.value for record in nodes.records(name)] == [b"first"]
         nodes._supervisor.signal(name, signal.SIGSTOP)
         log.produce(nodes.topic, b"last")
     stall_end.start()
