@@ -127,7 +127,9 @@ async def test_booted_copy_and_its_original_report_each_other(make_cluster, stor
         assert other.address in node.says()
         doctor = await run("doctor", "--server", node.address)
         assert doctor.status == 4
-        assert f"there name n1 at {other.address}" in " ".join(doctor.output.decode().split())
+        # A node that first reads the other's report of the fork names both leaders.
+        _, _, leaders = " ".join(doctor.output.decode().split()).partition("there name ")
+        assert f"n1 at {other.address}" in leaders
     async with Client(original.addresses) as client:
         assert await read(client) == VALUES
 
