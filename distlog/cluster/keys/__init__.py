@@ -3,6 +3,7 @@
     runs.py         the index of one partition: hashes and offsets, in memory
     indexes.py      keeps the indexes of a node current, within their memory limit
     reads.py        reads the records of a key, at any node
+    candidates.py   fetches the records that an index names, and waits for their transactions
     wait_limit.py   limits the waits of one call
     conditions.py   checks conditions at the leader, and proposes an ordinary `Atomic`
     placement.py    keeps each key in its partition, also in new compacted topics

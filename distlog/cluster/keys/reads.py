@@ -6,23 +6,19 @@ That hides collisions, and the records that were aborted, trimmed or compacted.
 import asyncio
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import islice
 from typing import NamedTuple
 
 from distlog.base.runtime import Worker
+from distlog.cluster.keys.candidates import Candidates
 from distlog.cluster.keys.indexes import SHORT_LAG_MAX, IndexedPartition, KeyIndexes
 from distlog.cluster.keys.wait_limit import WaitLimit
 from distlog.cluster.raft.read_index import no_leader
-from distlog.cluster.reads.status import Consistency
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.errors import InvalidRequest, NoLeader, OffsetOutOfRange
-from distlog.records.block import ATTRIBUTE_KAFKA
-from distlog.records.kafka import KafkaRecord, records_of
-from distlog.records.kafka.fetching import native_records
+from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.state.topics import Partition
-from distlog.storage.stored_batch import StoredBatch
 
 # The event loop hashes the key, which takes several milliseconds at this size.
 KEY_SIZE_MAX = 64 << 10
@@ -30,8 +26,6 @@ PAGE_COUNT_MAX = 500
 PAGE_SIZE_MAX = 1 << 20
 # One step of a read takes this many candidates, and then lets other tasks run.
 STEP_COUNT = 16
-# The worker decodes a batch with more offsets.
-AT_ONCE_COUNT_MAX = 2000
 
 
 class KeyPage(NamedTuple):
@@ -73,15 +67,9 @@ class KeyReads:
 
     def _cause_of_wait(self, names: Sequence[TopicPartition]) -> NoLeader:
         for name in names:
-            partition = self._attachment.partition(name)
-            holder = self._reads.holder(name, partition.log.next_offset - 1)
-            if holder is not None and self._indexes.is_built:
-                error = no_leader(f"a key of {name.topic} has a record behind an open transaction")
-                error.transactional_id = holder
-                return error
-            if lag := self._indexes.lag_of(partition):
+            if lag := self._indexes.lag_of(self._attachment.partition(name)):
                 return no_leader(f"the key index of {name.topic} is still missing {lag} records")
-        return no_leader("what the call by key needs was not confirmed in time")
+        return no_leader("the call by key did not finish in time")
 
     async def catch_up(self, indexed: IndexedPartition, limit: WaitLimit) -> None:
         """Like `KeyIndexes.catch_up`, but within a limit."""
@@ -179,43 +167,25 @@ class KeyReads:
         count_max: int,
         limit: WaitLimit,
     ) -> KeyPage:
-        """Return the candidates that have the key, until they fill a page."""
+        """Return the candidates that have the key, until they fill a page or the time is up."""
+        candidates = Candidates(partition, offsets, self._reads, self._worker, PAGE_SIZE_MAX)
         records: list[KafkaRecord] = []
         size = 0
         read_count = 0
-        # The candidates of this step that are not read yet.
-        unread: list[int] = []
-        while unread := unread or list(islice(offsets, min(count_max, STEP_COUNT))):
+        while (offset := candidates.peek(min(count_max, STEP_COUNT))) is not None:
             if read_count >= STEP_COUNT:
                 read_count = 0
                 await asyncio.sleep(0)
+                # A retry would be no faster, so a slow read must keep its progress.
+                if records and limit.is_over:
+                    return KeyPage(records, offset)
                 limit.check()
-            for batch in await self._batches_at(partition, unread, limit):
-                offset = unread.pop(0)
-                read_count += 1
-                if batch.record_count > AT_ONCE_COUNT_MAX:
-                    record = await self._worker.submit(_decoded, batch, offset)
-                else:
-                    record = _decoded(batch, offset)
-                if record is not None and record.key == key:
-                    records.append(record)
-                    size += len(key) + len(record.value or b"")
-                    size += sum(len(name) + len(value or b"") for name, value in record.headers)
-                if len(records) >= count_max or size >= PAGE_SIZE_MAX:
-                    return KeyPage(records, offset + 1)
+            read_count += 1
+            record = await candidates.take(key, limit)
+            if record is not None:
+                records.append(record)
+                size += len(key) + len(record.value or b"")
+                size += sum(len(name) + len(value or b"") for name, value in record.headers)
+            if len(records) >= count_max or size >= PAGE_SIZE_MAX:
+                return KeyPage(records, offset + 1)
         return KeyPage(records, None)
-
-    async def _batches_at(
-        self, partition: Partition, offsets: Sequence[int], limit: WaitLimit
-    ) -> list[StoredBatch]:
-        """Like `TopicReads.read_each`, but wait for open transactions before the first offset."""
-        if offsets[0] >= self._attachment.state.stable_offset(partition):
-            ended = self._reads.wait_for(partition.name, offsets[0], Consistency.LOCAL)
-            await limit.wait_for(ended)
-        return await self._reads.read_each(partition.name, offsets, PAGE_SIZE_MAX)
-
-
-def _decoded(batch: StoredBatch, offset: int) -> KafkaRecord | None:
-    read = records_of if batch.attributes & ATTRIBUTE_KAFKA else native_records
-    with batch.guard():
-        return next(read(batch, range(offset, offset + 1)), None)

@@ -26,15 +26,25 @@ class WaitLimit:
         self._ends_at_s = self._loop.time() + timeout_s
         self._cause = cause
 
-    async def wait_for(self, event: Awaitable[object]) -> None:
-        """Await something that may take long.  Raises NoLeader, and the errors of `event`."""
+    @property
+    def is_over(self) -> bool:
+        return self._loop.time() >= self._ends_at_s
+
+    async def wait_for(
+        self, event: Awaitable[object], cause: Callable[[], NoLeader] | None = None
+    ) -> None:
+        """Await something that may take long.  Raises NoLeader, and the errors of `event`.
+
+        Args:
+            cause: Replaces the limit's own cause for this wait.
+        """
         try:
             async with asyncio.timeout_at(self._ends_at_s):
                 await event
         except TimeoutError:
-            raise self._cause() from None
+            raise (cause or self._cause)() from None
 
     def check(self) -> None:
         """Raise NoLeader if the time is up.  Each loop calls this before it repeats."""
-        if self._loop.time() >= self._ends_at_s:
+        if self.is_over:
             raise self._cause()

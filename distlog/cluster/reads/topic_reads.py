@@ -303,6 +303,7 @@ class TopicReads:
         uncommitted: bool = False,
         waits: bool = True,
         one_record: bool = False,
+        past_open: bool = False,
     ) -> list[StoredBatch]:
         """Return whole batches, starting with the batch that holds `offset`.
 
@@ -315,6 +316,7 @@ class TopicReads:
             uncommitted: Return aborted batches too.  Otherwise control batches replace them.
             waits: Wait for the object store.  Otherwise a read that needs it raises Downloading.
             one_record: Only the record at `offset` is needed, so its batch may be cut to it.
+            past_open: Go beyond the stable offset, and so return open transactions too.
 
         Raises OffsetOutOfRange, TopicNotFound, CorruptBatch, ObjectStoreFailed, and NoLeader if no
         leader can confirm the read.
@@ -327,7 +329,7 @@ class TopicReads:
         while True:
             try:
                 batches = await self._read(
-                    partition, offset, size_max, uncommitted, one_record=one_record, waits=waits
+                    partition, offset, size_max, uncommitted, past_open, one_record, waits
                 )
                 if batches:
                     self.served.add(batches)
@@ -342,6 +344,7 @@ class TopicReads:
     ) -> list[StoredBatch]:
         """Return a batch for each of the first offsets, as a local `read` of one record does.
 
+        The batches may belong to open transactions: call `open_firsts` just before.
         Offsets in sealed segments share a trip to the worker, which costs more than a small read.
         The result has at least one batch, and ends once it has `size_max` bytes.
         """
@@ -351,7 +354,12 @@ class TopicReads:
             self.served.add(batches)
             return batches
         batches = await self.read(
-            partition, offsets[0], size_max=0, consistency=Consistency.LOCAL, one_record=True
+            partition,
+            offsets[0],
+            size_max=0,
+            consistency=Consistency.LOCAL,
+            one_record=True,
+            past_open=True,
         )
         return batches[:1]
 
@@ -360,7 +368,7 @@ class TopicReads:
         partition = self._attachment.partition(name)
         if partition.archive is not None or self._has_aborts(partition):
             return []
-        end = self._end(partition, uncommitted=False)
+        end = partition.log.next_offset
         plans: list[ReadPlan] = []
         for offset in offsets:
             if not partition.start_offset <= offset < end:
@@ -443,9 +451,35 @@ class TopicReads:
         # The oldest transaction comes first.
         for producer_id, first in state.transactions.partitions.open_in(found.partition_id).items():
             if first <= offset:
-                row = state.transactions.by_producer(producer_id)
-                return row.transactional_id if row else ""
+                return self.transactional_id(producer_id)
         return None
+
+    def transactional_id(self, producer_id: int) -> str:
+        """Return the transactional id of a producer; "" if this shard does not know it."""
+        row = self._attachment.state.transactions.by_producer(producer_id)
+        return row.transactional_id if row else ""
+
+    def open_firsts(self, partition: Partition) -> dict[int, int]:
+        """Return the first offset of each transaction that is open now, by producer id."""
+        return dict(self._attachment.state.transactions.partitions.open_in(partition.partition_id))
+
+    async def wait_for_transaction(
+        self, name: TopicPartition, producer_id: int, offset: int
+    ) -> None:
+        """Wait for the end of the transaction in which a producer has written `offset`.
+
+        Raises the errors of a LOCAL `wait_for`.
+        """
+        while True:
+            partition = self._attachment.partition(name)
+            first = self.open_firsts(partition).get(producer_id)
+            if first is None or first > offset:
+                return
+            if self._attachment.is_closing:
+                raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+            # The high watermark is beyond `offset`, so each change of the partition ends this wait.
+            with suppress(TopicNotFound):
+                await self.tails.wait_for_any({partition.partition_id: offset})
 
     def _has_aborts(self, partition: Partition) -> bool:
         partitions = self._attachment.state.transactions.partitions

@@ -41,12 +41,18 @@ def kafka_write(log, keys, *, topic="t", partition=0, value=b"kafka", stamp=None
     return future
 
 
-async def open_transaction(log, key):
-    """Write a key in the transaction "id", and return the function that ends it."""
+async def begin_transaction(log, name="id"):
+    """Return the stamp for a transaction's first batch, and the function that ends it."""
     connection = log.transactions.connected()
-    opened = await log.transactions.open_producer(TransactionalProducer("id"), 60_000, connection)
-    producer = TransactionalProducer("id", opened.producer_id, opened.epoch)
+    opened = await log.transactions.open_producer(TransactionalProducer(name), 60_000, connection)
+    producer = TransactionalProducer(name, opened.producer_id, opened.epoch)
     await log.transactions.begin(producer, connection, [Participant("t", 0)])
     stamp = ProducerStamp(opened.producer_id, opened.epoch, 0, is_kafka=True, is_transactional=True)
+    return stamp, lambda commit: log.transactions.end(producer, connection, commit=commit)
+
+
+async def open_transaction(log, key, name="id"):
+    """Write a key in a transaction, and return the function that ends it."""
+    stamp, end = await begin_transaction(log, name)
     await kafka_write(log, [key], stamp=stamp)
-    return lambda commit: log.transactions.end(producer, connection, commit=commit)
+    return end

@@ -9,7 +9,7 @@ import pytest
 
 from distlog import partition_of
 from distlog.base.config_names import KEY_INDEX
-from distlog.cluster.keys import indexes, reads, runs
+from distlog.cluster.keys import candidates, indexes, reads, runs
 from distlog.cluster.reads import topic_reads
 from distlog.errors import (
     CorruptBatch,
@@ -21,10 +21,12 @@ from distlog.errors import (
     TopicNotFound,
     TransactionOpen,
 )
+from distlog.records.kafka.reading import LazyBatch
 from distlog.records.partitions import TopicPartition
 from tests.simulation.keys.keyed import (
     EAGER,
     INDEXED,
+    begin_transaction,
     kafka_write,
     key_in,
     open_transaction,
@@ -207,10 +209,9 @@ async def test_key_waits_for_an_open_transaction(cluster, *, commit):
             await client.produce("t", b"plain", key=key)
         end = await open_transaction(cluster.leader().log, b"k")
         assert await values(client, b"before") == [b"plain"]
-        await client.produce("t", b"plain", key=b"behind", if_offset=-1)
         for call in (
             client.history("t", b"k"),
-            client.last_record("t", b"behind"),
+            client.last_record("t", b"k"),
             client.produce("t", b"late", key=b"k", if_offset=0),
         ):
             with pytest.raises(TransactionOpen, match="'id'") as raised:
@@ -222,6 +223,74 @@ async def test_key_waits_for_an_open_transaction(cluster, *, commit):
         (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
         assert isinstance(outcome, KeyChanged) == commit
         assert await values(client, b"k") == [b"plain", b"kafka" if commit else b"next"]
+
+
+@pytest.mark.parametrize("commit", [False, True])
+@run_by(simulated, names=ONE)
+async def test_key_waits_for_no_transaction_of_other_keys(cluster, *, commit):
+    async with client_of(cluster, timeout_s=3) as client:
+        await client.create_topic("t", configs=INDEXED)
+        log = cluster.leader().log
+        await open_transaction(log, b"hung", "hung")
+        last = await client.produce("t", b"first", key=b"k", if_offset=-1)
+        await client.produce("t", b"second", key=b"k", if_offset=last)
+        await kafka_write(log, [b"k"], value=b"plain")
+        end = await open_transaction(log, b"k")
+        with pytest.raises(TransactionOpen, match="'id'"):
+            await client.history("t", b"k")
+        history = asyncio.create_task(values(client, b"k"))
+        await asyncio.sleep(0.5)
+        await end(commit)
+        async with asyncio.timeout(0.1):
+            assert await history == [b"first", b"second", b"plain"] + [b"kafka"] * commit
+
+
+@run_by(simulated, names=ONE)
+async def test_unpacked_batch_shows_no_open_transaction(cluster):
+    """One stored batch joins a plain batch and the batch of a transaction."""
+    async with client_of(cluster, timeout_s=1) as client:
+        await client.create_topic("t", configs=INDEXED)
+        log = cluster.leader().log
+        stamp, end = await begin_transaction(log)
+        await asyncio.gather(
+            kafka_write(log, [b"k"], value=b"plain"), kafka_write(log, [b"k"], stamp=stamp)
+        )
+        with pytest.raises(TransactionOpen):
+            await client.history("t", b"k")
+        await end(False)
+        assert await values(client, b"k") == [b"plain"]
+
+
+@run_by(simulated, names=ONE)
+async def test_batch_is_unpacked_once_for_a_page(cluster, *, monkeypatch):
+    unpacked = []
+
+    def counted(data, base_offset):
+        unpacked.append(base_offset)
+        return LazyBatch(data, base_offset)
+
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        for _ in range(2):
+            await kafka_write(cluster.leader().log, [b"k", b"other"] * 40)
+        monkeypatch.setattr(candidates, "LazyBatch", counted)
+        assert [each.offset for each in await client.history("t", b"k")] == [*range(0, 160, 2)]
+        assert unpacked == [0, 80]
+
+
+@run_by(simulated, names=ONE)
+async def test_slow_history_arrives_in_short_pages(cluster, *, monkeypatch):
+    take = candidates.Candidates.take
+
+    async def slow_take(*arguments):
+        await asyncio.sleep(0.02)
+        return await take(*arguments)
+
+    monkeypatch.setattr(candidates.Candidates, "take", slow_take)
+    async with client_of(cluster, timeout_s=2) as client:
+        await client.create_topic("t", configs=INDEXED)
+        await kafka_write(cluster.leader().log, [b"k"] * 200)
+        assert [each.offset for each in await client.history("t", b"k")] == [*range(200)]
 
 
 @run_by(simulated, names=ONE)

@@ -227,7 +227,7 @@ class LogServicer:
     def ConsumeKey(self, request, context):
         """Returns the committed records of one key. The topic needs `distlog.key.index.enable`.
 
-        If the key has a record that an open Kafka transaction hides, the call waits until the
+        If the result would have a record of an open Kafka transaction, the call waits until the
         transaction ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
