@@ -114,8 +114,9 @@ class ConditionalRecords:
         # The transaction belongs to the trace of its first traced record.
         span = next((call.span for call in calls if call.span), None)
         offsets: Sequence[int | None]
+        attempts = _attempts(calls, span)
         try:
-            offsets = await self._sender.send_to(shard, writes, _attempts(span), calls[0].deadline)
+            offsets = await self._sender.send_to(shard, writes, attempts, calls[0].deadline)
         except OF_ALL_RECORDS as error:
             _fail(calls, error)
             return
@@ -133,13 +134,14 @@ def _can_share(write: Write) -> bool:
     return not has_target and write.timestamp_ms == NO_TIME and write.size <= RECORD_SIZE_MAX
 
 
-def _attempts(span: Span | None) -> Send:
+def _attempts(calls: Sequence[Call], span: Span | None) -> Send:
     """Return the function for the attempts of one shared transaction.
 
-    The first attempt gives up if a key must wait.  A later one cannot, because an earlier one may
-    still take effect.
+    The attempts give up if a key must wait, or if a caller is cancelled.  But once an attempt may
+    still take effect, only the same transaction can tell its outcome to the remaining callers.
+    Unlike NoLeader, InvalidRequest ends the attempts.
     """
-    is_first = True
+    is_in_doubt = False
 
     async def send(
         appends: Sequence[log_pb2.ProduceBatchRequest],
@@ -147,15 +149,19 @@ def _attempts(span: Span | None) -> Send:
         node: RemoteNode,
         timeout_s: float,
     ) -> log_pb2.TransactResponse:
-        nonlocal is_first
+        nonlocal is_in_doubt
+        cancelled = [call.outcome.cancelled() for call in calls]
+        if all(cancelled) or (any(cancelled) and not is_in_doubt):
+            raise InvalidRequest("conditions", "a caller was cancelled")
         attempt = partial(transact, appends, conditions, node, timeout_s, span=span)
-        if not is_first:
+        if is_in_doubt:
             return await attempt()
-        is_first = False
         try:
             return await attempt(wait_max_ms=SHARED_WAIT_MAX_MS)
+        except AMBIGUOUS:
+            is_in_doubt = True
+            raise
         except NoLeader as error:
-            # Unlike NoLeader, this error ends the attempts.
             raise InvalidRequest("conditions", error.problem) from None
 
     return send

@@ -7,7 +7,7 @@ import pytest
 from distlog import partition_of, partition_of_key
 from distlog.client.producing import conditional_records
 from distlog.cluster.keys.conditions import KeyConditions
-from distlog.errors import KeyChanged, OutcomeUnknown, RecordTooLarge
+from distlog.errors import KeyChanged, OutcomeUnknown, Overloaded, RecordTooLarge
 from distlog.server.grpc.log.transact import TransactCall
 from tests.simulation.keys.keyed import INDEXED, open_transaction, values
 from tests.support.running import run_by
@@ -104,6 +104,59 @@ async def test_open_transaction_holds_up_only_its_key(cluster):
         assert not held.done()
         await end(False)
         await held
+
+
+def refuse_first_attempt(monkeypatch, before=lambda: None):
+    """Let the node refuse the next transaction with an error that the client retries."""
+    propose = KeyConditions.propose
+
+    def refused(*_arguments):
+        monkeypatch.setattr(KeyConditions, "propose", propose)
+        before()
+        raise Overloaded("a queue", 1)
+
+    monkeypatch.setattr(KeyConditions, "propose", refused)
+
+
+@run_by(simulated, names=ONE)
+async def test_open_transaction_holds_up_only_its_key_in_a_retry(cluster, *, monkeypatch):
+    async with client_of(cluster) as client:
+        await prepare(client)
+        end = await open_transaction(cluster.leader().log, b"held")
+        refuse_first_attempt(monkeypatch)
+        held, *others = start(client, [b"held", *KEYS])
+        async with asyncio.timeout(2):
+            await asyncio.gather(*others)
+        await end(False)
+        await held
+
+
+@run_by(simulated, names=ONE)
+async def test_refused_record_of_a_cancelled_caller_is_not_retried(cluster, *, monkeypatch):
+    async with client_of(cluster) as client:
+        await prepare(client)
+        cancelled, *others = start(client, KEYS)
+        refuse_first_attempt(monkeypatch, cancelled.cancel)
+        await asyncio.gather(*others)
+        assert [await values(client, key) for key in KEYS] == [[]] + [[b"v"]] * len(others)
+
+
+@run_by(simulated, names=ONE)
+async def test_attempts_end_with_their_last_caller(cluster, *, monkeypatch):
+    propose = KeyConditions.propose
+
+    def lost(*_arguments):
+        monkeypatch.setattr(KeyConditions, "propose", propose)
+        for caller in callers:
+            caller.cancel()
+        raise OutcomeUnknown("the request was lost")
+
+    async with client_of(cluster) as client:
+        await prepare(client)
+        monkeypatch.setattr(KeyConditions, "propose", lost)
+        callers = start(client, KEYS)
+        await asyncio.sleep(3)
+        assert await values(client, KEYS[0]) == []
 
 
 @run_by(simulated, names=ONE)
