@@ -165,6 +165,9 @@ class KeyConditions:
     def _is_outdated(self, reading: _Reading) -> bool:
         if not self._indexes.is_current(reading.indexed):
             return True
+        if reading.indexed.partition.uncleaned_offset > reading.end:
+            # A trim or a compaction may have removed a later record of the key.
+            return True
         if reading.indexed.index.end == reading.end:
             return False
         later = reading.indexed.index.candidates(reading.condition.key, reading.end)

@@ -20,7 +20,7 @@ from distlog.errors import (
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
-from tests.simulation.keys.keyed import INDEXED, kafka_write, key_in, values
+from tests.simulation.keys.keyed import INDEXED, kafka_write, key_in, open_transaction, values
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
@@ -227,3 +227,24 @@ async def test_one_key_of_a_topic_on_several_shards(shards):
     for key in keys:
         async with client_of(shards[0]) as fresh:
             assert await values(fresh, key) == [b"1", b"2", b"3"]
+
+
+@run_by(simulated, names=ONE)
+async def test_trim_during_a_wait_hides_no_change(cluster):
+    async def write_both():
+        async with client.transaction() as writes:
+            writes.produce("t", b"stale", key=b"k", if_offset=0)
+            writes.produce("t", b"v", key=b"held", if_offset=-1)
+
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        await client.produce("t", b"old", key=b"k")
+        end = await open_transaction(cluster.leader().log, b"held")
+        writing = asyncio.create_task(write_both())
+        await asyncio.sleep(0.5)
+        changed = await client.produce("t", b"new", key=b"k")
+        await client.trim_topic("t", start_offset=changed + 1)
+        await asyncio.sleep(0.5)
+        await end(False)
+        with pytest.raises(KeyChanged):
+            await writing
