@@ -21,6 +21,8 @@ DISTANCE_MAX = (1 << DISTANCE_BITS) - 1
 RUN_COUNT_MIN = 1 << 10
 # This limit bounds the time of one merge.
 RUN_COUNT_MAX = 1 << 20
+# A trim copies the rest of a run once it has passed this part of the run's offsets.
+TRIMMED_PART_MAX = 1 / 16
 
 
 class Run(NamedTuple):
@@ -90,11 +92,15 @@ class KeyIndex:
         self.end = end
 
     def trim(self, start_offset: int) -> None:
-        """Forget the runs that lie wholly before `start_offset`."""
+        """Forget the rows before `start_offset`, except for a small part of one run."""
         self.end = max(self.end, start_offset)
-        if self._runs and self._runs[0].end <= start_offset:
-            self._runs = tuple(run for run in self._runs if run.end > start_offset)
-            self.size = ROW_SIZE * sum(len(run.rows) for run in self._runs)
+        if not (self._runs and _is_worth_cutting(self._runs[0], start_offset)):
+            return
+        runs = [run for run in self._runs if run.end > start_offset]
+        if runs and _is_worth_cutting(runs[0], start_offset):
+            runs[0] = _cut(runs[0], start_offset)
+        self._runs = tuple(runs)
+        self.size = ROW_SIZE * sum(len(run.rows) for run in runs)
 
     def candidates(self, key: bytes, start: int, *, is_backward: bool = False) -> Iterator[int]:
         """Return the offsets from `start` on whose keys have the hash of `key`, in order.
@@ -113,6 +119,18 @@ def _search(runs: list[Run], lowest_row: int, start: int, direction: int) -> Ite
         if left < len(rows) and rows[left] <= highest_row:
             for row in rows[left : bisect_right(rows, highest_row, left)][::direction]:
                 yield first + (row & DISTANCE_MAX)
+
+
+def _is_worth_cutting(run: Run, start_offset: int) -> bool:
+    return start_offset - run.first > TRIMMED_PART_MAX * (run.end - run.first)
+
+
+def _cut(run: Run, start_offset: int) -> Run:
+    """Return the rows from `start_offset` on, which must lie within the run."""
+    distance = start_offset - run.first
+    rows = np.frombuffer(run.rows, np.uint64)
+    kept = rows[rows & DISTANCE_MAX >= distance] - distance
+    return Run(start_offset, run.end, array(ROW_TYPE, kept.tobytes()))
 
 
 def _should_merge(earlier: Run, later: Run) -> bool:

@@ -64,6 +64,14 @@ def test_candidates_equal_a_list(steps, start):
     assert index.size == 0
 
 
+def test_trim_frees_a_part_of_a_run():
+    index = KeyIndex()
+    index.add(runs_of([stored(block_of([b"a", b"b"] * 50, False), 0)], 0), 100)
+    index.trim(31)
+    assert index.size == 8 * 69
+    assert list(index.candidates(b"a", 0)) == [*range(32, 100, 2)]
+
+
 def test_rows_begin_within_a_batch():
     (run,) = runs_of([stored(block_of([b"a"] * 5, False), 10)], 13)
     assert (run.first, run.end, len(run.rows)) == (13, 15, 2)
