@@ -320,7 +320,7 @@ class NotLeader(DistlogError):
 
 @dataclass(eq=False)
 class NoLeader(DistlogError):
-    """The cluster has no leader now.
+    """The cluster cannot answer now.  It has no leader, or the request must wait for something.
 
     Nothing was written. Retry the request after the delay (seconds).
 
@@ -332,7 +332,7 @@ class NoLeader(DistlogError):
     """
 
     reason = "NO_LEADER"
-    text = "the cluster has no leader now ({problem}): try again in {retry_delay_s} s"
+    text = "the cluster cannot answer now ({problem}): try again in {retry_delay_s} s"
     problem: str
     retry_delay_s: float
     transactional_id: str | None = dataclasses.field(default=None, kw_only=True, repr=False)

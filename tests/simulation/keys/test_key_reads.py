@@ -403,7 +403,7 @@ async def test_restarted_follower_is_ready_only_with_its_index(cluster, *, monke
         assert (await client.read("t", 0, prefer=follower.address, local=True)).key == b"k"
         name = TopicPartition("t", 0)
         reads = follower.log.key_reads
-        with pytest.raises(NoLeader, match="is still missing 20 records"):
+        with pytest.raises(NoLeader, match=r"cannot answer now .* is still missing 20 records"):
             await reads.last_record(name, b"k", reads.limit([name], 1))
         may_index.set()
         await cluster.wait_until(lambda: follower.log.readiness().is_ready, "the index")
