@@ -35,6 +35,7 @@ from distlog.client.values import NewRecord, offset_in
 from distlog.errors import (
     InvalidRequest,
     PartitionCountChanged,
+    PartitionNotFound,
     ShardUnavailable,
     UpgradeNeeded,
     WrongShard,
@@ -111,6 +112,7 @@ class AtomicWrites:
         """
         deadline = deadline or self.deadline()
         send = partial(transact, with_commit=with_commit, span=span)
+        has_missed_partition = False
         while True:
             # A retry must keep its partitions, so the first attempt needs the right placement.
             shard = await self.find_shard(writes, has_offsets, deadline)
@@ -119,13 +121,18 @@ class AtomicWrites:
             except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
                 if isinstance(error, ShardUnavailable) or not deadline.allows():
                     raise
+            except PartitionNotFound:
+                # The topic may have been created again, with fewer partitions.
+                if has_missed_partition or not deadline.allows():
+                    raise
+                has_missed_partition = True
 
     async def send_to(
         self, shard: int, writes: Sequence[Write], send: Send, deadline: Deadline
     ) -> list[int]:
         """Like `send`, for a shard that `find_shard` has returned.
 
-        Also raises PartitionCountChanged and WrongShard, after which `find_shard` asks again.
+        After PartitionCountChanged, PartitionNotFound and WrongShard, `find_shard` asks again.
         """
         if shard not in self._identities:
             self._identities[shard] = IdentityPool(self._routing.of_shard(shard))
@@ -145,7 +152,7 @@ class AtomicWrites:
         try:
             with naming_transactions(self._routing.names_text):
                 response = await identities.deliver(delivery)
-        except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
+        except (PartitionCountChanged, PartitionNotFound, WrongShard, ShardUnavailable) as error:
             for topic in dict.fromkeys(write.topic for write in writes):
                 forget_placement(self._routing, topic, error)
             raise

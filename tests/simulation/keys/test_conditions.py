@@ -248,3 +248,14 @@ async def test_trim_during_a_wait_hides_no_change(cluster):
         await end(False)
         with pytest.raises(KeyChanged):
             await writing
+
+
+@run_by(simulated, names=ONE)
+async def test_writer_follows_a_topic_that_returns_with_fewer_partitions(cluster):
+    key = key_in(3, 4)
+    async with client_of(cluster) as writer, client_of(cluster) as operator:
+        await operator.create_topic("t", partition_count=4, configs=INDEXED)
+        await writer.produce("t", b"old", key=key, if_offset=-1)
+        await operator.delete_topic("t")
+        await operator.create_topic("t", configs=INDEXED)
+        assert await writer.produce("t", b"new", key=key, if_offset=-1) == 0
