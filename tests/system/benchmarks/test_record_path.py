@@ -13,7 +13,7 @@ MS = 1_000_000
 FUNCTIONS = [
     (f"{PACKAGE}server.py", "produce", 1, 4),
     (f"{PACKAGE}log.py", "append", 1, 0),
-    (f"{PACKAGE}log.py", "append.<locals>.<listcomp>", 1, 0),
+    (f"{PACKAGE}log.py", "append.<locals>.<genexpr>", 1, 0),
     (f"{PACKAGE}raft.py", "heartbeat", 1, 0),
     ("/usr/lib/python3/json.py", "dumps", 1, 0),
 ]
