@@ -21,6 +21,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from distlog.base.concurrency import shielded
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock, SystemClock, Worker
 from distlog.base.tasks import Tasks, left_to_caller
@@ -214,7 +215,7 @@ class Logins:
             checking = self._checks.start(self._check(name, password, digest))
             self._checking[name, digest] = checking
             checking.add_done_callback(lambda _: self._checking.pop((name, digest)))
-        return await asyncio.shield(checking)
+        return await shielded(checking)
 
     def _digest(self, password: str) -> bytes:
         return hmac.digest(self._secret, password.encode("utf-8", "surrogatepass"), "sha256")

@@ -19,6 +19,7 @@ import contextlib
 from collections.abc import Callable, Mapping, Sequence
 
 from distlog.base.backoff import Backoff
+from distlog.base.concurrency import shielded
 from distlog.base.disk import Disk
 from distlog.base.object_store.interface import KEY, NO_BUCKET, UNAVAILABLE, ObjectStore, is_intact
 from distlog.base.runtime import Clock
@@ -171,7 +172,7 @@ class StoreMark:
         if self._noting is None or self._noting.done():
             self._noting = self._workers.submit(self._write_note, key)
         # The write goes on if this caller is cancelled.
-        self._is_noted = await asyncio.shield(self._noting)
+        self._is_noted = await shielded(self._noting)
 
     def _write_note(self, key: str) -> bool:
         try:

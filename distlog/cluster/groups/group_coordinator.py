@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, cast
 
+from distlog.base.concurrency import shielded
 from distlog.base.stalls import Stalls
 from distlog.base.throttle import Throttle
 from distlog.cluster.groups.group_commits import CommitQueue
@@ -463,7 +464,7 @@ class GroupCoordinator:
                 return
             if running.stored is None:
                 running.stored = asyncio.get_running_loop().create_future()
-            await asyncio.shield(running.stored)
+            await shielded(running.stored)
 
     # --- Listing and deleting groups -------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
+from distlog.base.concurrency import shielded
 from distlog.base.tasks import log_failure, refusal_for
 from distlog.base.throttle import Throttle
 from distlog.cluster.queues.dead_letter_targets import DeadLetterTargets
@@ -277,7 +278,7 @@ class Settling:
             self.errors.keep(dispatcher, row.first, reason)
             due_ms = self._clock.wall_ms() + DEAD_LETTER_PAUSE_MS
             (stored,) = self.store(dispatcher, [row._replace(due_ms=due_ms, status=Status.FAILED)])
-            await asyncio.shield(stored)
+            await shielded(stored)
         else:
             if is_written:
                 self.counts["dead_letter"] += 1

@@ -1,9 +1,9 @@
 """The leader's periodic work on queues: it sweeps, folds, reads ahead, and looks for changes."""
 
-import asyncio
 import contextlib
 from itertools import islice
 
+from distlog.base.concurrency import shielded
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.folding import Folding
 from distlog.cluster.queues.read_ahead import read_ahead
@@ -178,7 +178,7 @@ class QueueUpkeep:
         rows = list(islice(position.unfinished(0, partition.start_offset), SWEPT_ROW_COUNT_MAX))
         gone = Row(0, rows[-1].end, status=Status.FINISHED)
         gap_count = self._unread_delays.delays_in(position, range(gone.end), 0).gap_count
-        await asyncio.shield(self._settling.propose_rows(name, partition, position.version, [gone]))
+        await shielded(self._settling.propose_rows(name, partition, position.version, [gone]))
         if lost_count := sum(each.job_count for each in rows) - gap_count:
             self._settling.report_loss(name, partition, lost_count)
         queue = self._running.by_name.get(name)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+from distlog.base.concurrency import shielded
 from distlog.base.runtime import Worker
 
 
@@ -31,7 +32,7 @@ class StoreWorkers:
         self._loads[worker] += 1
         future = worker.submit(function, *args)
         future.add_done_callback(lambda done: self._finished(worker, done))
-        return asyncio.shield(future)
+        return shielded(future)
 
     def _finished(self, worker: Worker, done: asyncio.Future[Any]) -> None:
         # Retrieve the error, or asyncio would log it if the caller is gone.

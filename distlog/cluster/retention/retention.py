@@ -25,6 +25,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
+from distlog.base.concurrency import shielded
 from distlog.base.runtime import Clock, Worker
 from distlog.base.tasks import Tasks
 from distlog.base.throttle import Throttle
@@ -214,7 +215,7 @@ class Trimmer:
             remote = remote_trims(partitions, self._clock)
             if any(each.is_blocking for each in planned):
                 # A plan holds its segments until it has run, so it must not be cancelled.
-                local = await asyncio.shield(self._worker.submit(answer_plans, planned))
+                local = await shielded(self._worker.submit(answer_plans, planned))
             else:
                 local = answer_plans(planned)
             # A local trim goes further, so it comes first.

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from distlog.base.concurrency import shielded
 from distlog.base.runtime import Worker
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S
 from distlog.cluster.schemas.jobs import Job
@@ -66,7 +67,7 @@ class JobQueue:
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 await self._turn.acquire()
-                return await asyncio.shield(self._start(job))
+                return await shielded(self._start(job))
         except TimeoutError:
             raise Overloaded(f"the wait for {self._name}, in seconds,", TIMEOUT_S) from None
         finally:

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from distlog.base.concurrency import shielded
 from distlog.base.disk import WRITE_BACK_SIZE
 from distlog.base.runtime import Worker
 from distlog.cluster.snapshot.messages import (
@@ -255,7 +256,7 @@ class SegmentFetcher:
             self.incoming.begin, partition_id, listing, table, reuses_data
         )
         try:
-            part = await asyncio.shield(begun)
+            part = await shielded(begun)
         except asyncio.CancelledError:
             begun.add_done_callback(_close_begun)
             raise

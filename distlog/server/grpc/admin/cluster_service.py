@@ -1,12 +1,12 @@
 """The service `log.v1.Cluster`: topics, members, the policy and users."""
 
-import asyncio
 import contextlib
 from collections.abc import Mapping
 from dataclasses import asdict
 from itertools import filterfalse
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.concurrency import shielded
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.view import DiscoveredNode
 from distlog.cluster.preconditions import without_settings
@@ -219,7 +219,7 @@ class ClusterService:
         leaving = self._log.admin.leave()
         # The removal closes the entry's connection, which cancels a relayed call.  The node must
         # stop all the same.
-        await (asyncio.shield(leaving) if call.origin.entry_node else leaving)
+        await (shielded(leaving) if call.origin.entry_node else leaving)
         return log_pb2.LeaveResponse()
 
     async def get_policy(
