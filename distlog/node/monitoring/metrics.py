@@ -187,7 +187,7 @@ CHAPTERS = (
             ),
             _histogram(
                 "stream_request_duration_seconds",
-                "Time from reading such a request to writing its answer.",
+                "Time from reading such a request until its answer is ready.",
                 "method",
             ),
             _counter(

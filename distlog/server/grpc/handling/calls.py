@@ -319,7 +319,7 @@ class OpenStreams:
         self._tail_count_max = tail_count_max
         self.tail_count = 0
         # The statistics of requests within streams, by the stream's method.
-        # A request's duration runs from its arrival until its response is written.
+        # A request's duration runs from its arrival until its response is ready.
         self.answered: dict[str, CallStats] = {}
         self._scopes: set[asyncio.Timeout] = set()
         self._ended = False

@@ -5,11 +5,13 @@
     ProduceBatch    blocks of records in a pipeline.  An error is only a response, since several
                     producers may share the stream
 
-A stream reads and answers at the same time (`RequestStream`):
+A stream reads, answers and sends at the same time (`RequestStream`):
 
-    reader   message -> wait under the limits -> propose ->+
+    read     message -> wait under the limits -> propose ->+
                                                            |  queue: writes in order, then the end
-    writer   answer  <- wait for the oldest write <--------+
+    answer   free its memory <- wait for the oldest write <+
+              |  outbox: responses in order
+    send      +-> wait for the client
 
 If a request is refused, a ProduceStream first answers all earlier requests, and then ends with the
 error.  An append can also fail after it was proposed.  If leadership was lost, all later appends
@@ -63,6 +65,7 @@ from distlog.server.grpc.handling.throttling import pause_writer, stream_meter
 from distlog.server.grpc.handling.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans
 from distlog.server.grpc.log.bundles import StreamBundles, joined
 from distlog.server.grpc.log.joined_records import JoinedRecords, is_joinable
+from distlog.server.grpc.log.outbox import Outbox
 from distlog.server.grpc.log.produce import ProduceCalls, ProposedWrite, stamp_of
 from distlog.state.commands import ProducerStamp
 
@@ -107,7 +110,7 @@ class ProduceStreams:
 
 
 class RequestStream[Outcome: ProposedWrite | DistlogError]:
-    """The two tasks of a stream: one reads and proposes, and one answers in the same order."""
+    """The three tasks of a stream.  They read and propose, answer in that order, and send."""
 
     def __init__(
         self, streams: ProduceStreams, access: Access, context: StreamContext, method: str
@@ -137,6 +140,7 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
         self._now = asyncio.get_running_loop().time
         self._queue: deque[QueueItem[Outcome]] = deque()
         self._has_queued = asyncio.Event()
+        self._outbox = Outbox(context)
         self._is_batch_call = method == PRODUCE_BATCH
         # The client's `producer_byte_rate` at its last request; 0: it has none.
         self.write_rate_max = 0
@@ -155,6 +159,16 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
             take(data): Returns the outcome of a request.  If it raises, the stream reads no more.
             respond(outcome): If it raises, the stream ends at once.
         """
+        async with asyncio.TaskGroup() as tasks:
+            sending = tasks.create_task(self._outbox.run(self._put))
+            end = await self._read_and_answer(take, respond)
+            self._outbox.close()
+        if (error := sending.result() or end) is not None:
+            raise error
+
+    async def _read_and_answer(
+        self, take: Callable[[bytes], Awaitable[Outcome]], respond: Responder[Outcome]
+    ) -> Exception | None:
         try:
             async with asyncio.TaskGroup() as tasks:
                 reading = tasks.create_task(self._read(take))
@@ -165,8 +179,7 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
             self._budget.close()
             if self.spans is not None:
                 self.spans.close()
-        if end is not None:
-            raise end
+        return end
 
     async def _read(self, take: Callable[[bytes], Awaitable[Outcome]]) -> None:
         end: Exception | None = None
@@ -190,6 +203,8 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
                             await pause_writer(meter, self._note_throttle)
                     else:
                         self.write_rate_max = 0
+                    if not self._budget.is_within_bundle:
+                        await self._outbox.room()
         except (DistlogError, grpc.aio.BaseError) as error:
             end = error
         self._put(end)
@@ -233,7 +248,8 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
     def _note_throttle(self) -> None:
         """Send a throttle note, if the client wants such notes and no response is due."""
         metadata = self._context.invocation_metadata() or ()
-        if self._is_batch_call and THROTTLE_NOTES in map(tuple, metadata) and not self._queue:
+        is_response_due = self._queue or self._outbox
+        if self._is_batch_call and THROTTLE_NOTES in map(tuple, metadata) and not is_response_due:
             self._put(log_pb2.ProduceBatchResponse(is_throttled=True))
 
     async def _answer(self, respond: Responder[Outcome]) -> Exception | None:
@@ -251,7 +267,7 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
                     if failure := await self._answer_from(item, respond):
                         return failure
                 elif isinstance(item, log_pb2.ProduceBatchResponse):
-                    await self._context.write(item)
+                    self._outbox.put((item,))
                 else:
                     return item
         except Exception as error:
@@ -279,7 +295,7 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
             answered.append((code, read_at))
             taken = self._pop_ready()
         is_bundled = self.bundles.is_agreed and len(responses) > 1
-        await self._context.write_all(joined(responses) if is_bundled else responses)
+        self._outbox.put(joined(responses) if is_bundled else responses)
         for code, read_at in answered:
             self._budget.answered()
             self._stats.codes[code] += 1

@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.errors import OutcomeUnknown
+from distlog.node.embedded.channel import InProcessStreamContext, Pipe
 from distlog.server.common.limits import MIB, ServerLimits
 from distlog.server.common.write_budget import BudgetShare, WriteBudget
 from distlog.server.grpc.handling import stream_budget
 from distlog.server.grpc.handling.stream_budget import StreamBudget
-from tests.support.grpc_server import Serving, serve
+from tests.support.grpc_server import Serving, eventually, serve
 from tests.support.running import run_by
 from tests.support.virtual_loop import VirtualLoop
 from tests.unit.server.grpc.producing import answers, request, round_trips
@@ -127,3 +129,43 @@ def test_line_of_idle_streams_passes_in_about_a_second() -> None:
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         assert runner.run(story()) < 1.5
+
+
+class DeafClient(InProcessStreamContext):
+    """Sends requests whenever the node reads, and takes no response."""
+
+    def __init__(self) -> None:
+        super().__init__("deaf", Pipe(), Pipe(), ())
+        self.is_behind = asyncio.Event()
+
+    async def read(self) -> bytes:
+        await asyncio.sleep(0)
+        return log_pb2.ProduceRequest(record=b"unread").SerializeToString()
+
+    async def write(self, _response: Any) -> None:
+        self.is_behind.set()
+        await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("ends_with_error", [False, True])
+@run_by(serve, ServerLimits(shared_in_flight_count=0))
+async def test_unread_responses_hold_no_budget(server: Serving, *, ends_with_error: bool) -> None:
+    budget = server.listener.budget
+    client = DeafClient()
+    server.node.holding = True
+    handler = server.listener.services.handler_of("/log.v1.Log/ProduceStream")
+    call = asyncio.ensure_future(handler(None, client))
+    await server.node.until(lambda: len(server.node.held) == 16)
+    server.node.release(1)
+    await client.is_behind.wait()
+    if ends_with_error:
+        server.node.held[0].future.set_exception(OutcomeUnknown("the leader has changed"))
+    else:
+        server.node.holding = False
+        server.node.release()
+    await eventually(lambda: not budget.size)
+    proposed_count = len(server.node.proposed)
+    await round_trips(server)
+    assert len(server.node.proposed) == proposed_count
+    assert not call.done()
+    call.cancel()
