@@ -14,6 +14,7 @@ pyproject.toml allows only the tested versions of grpcio.
 """
 
 import asyncio
+import contextlib
 import contextvars
 import json
 import queue
@@ -28,6 +29,7 @@ import grpc.aio
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
 from distlog.api.status import ErrorStatus
+from distlog.base.foreign_sockets import shut_down_connections
 from distlog.server.grpc.handling.context import (
     GrpcContext,
     Handler,
@@ -48,6 +50,8 @@ WATCH_DELAY_S = 0.02
 BURST_SIZE = 64 << 10
 # Each message counts as this many bytes more, so that a burst of small ones has a limit too.
 MESSAGE_OVERHEAD = 64
+# After a stop has cut the calls, the core has this time to close their connections.
+CLOSE_TIME_MAX_S = 0.3
 # The objects in one page of a listing, which takes less than a millisecond.
 PAGE_COUNT = 500
 # As a deadline, this time makes a poll return at once.
@@ -98,6 +102,7 @@ class Server:
         # True lets the thread wait for one event, and False ends it.
         self._orders = queue.SimpleQueue[bool]()
         self._is_serving = False
+        self._port = 0
         # Set when the core has closed all connections, and when it has sent its last event.
         self._has_closed = asyncio.Event()
         self._has_ended = asyncio.Event()
@@ -111,6 +116,7 @@ class Server:
             return 0
         self._core.start(backup_queue=False)
         self._is_serving = True
+        self._port = port
         for _ in range(ACCEPT_COUNT):
             self._core.request_call(self._events, self._events, self._accept)
         threading.Thread(target=self._wait_for_events, name="distlog-grpc", daemon=True).start()
@@ -123,9 +129,17 @@ class Server:
             return
         self._is_serving = False
         self._core.shutdown(self._events, self._closed)
-        timer = self.loop.call_later(timeout_s, self._core.cancel_all_calls)
+        call_timer = self.loop.call_later(timeout_s, self._core.cancel_all_calls)
+        socket_timer = self.loop.call_later(timeout_s + CLOSE_TIME_MAX_S, self._cut_connections)
         await self._has_ended.wait()
-        timer.cancel()
+        call_timer.cancel()
+        socket_timer.cancel()
+
+    def _cut_connections(self) -> None:
+        """End the writes to clients that do not read, for which the core would wait."""
+        # Without a free descriptor, the stop waits for TCP's timeout.
+        with contextlib.suppress(OSError):
+            shut_down_connections(lambda ends: ends.local.port == self._port)
 
     def connection_ids(self) -> Iterator[list[int]]:
         """Yield the ids of all connections, page by page."""

@@ -2,11 +2,13 @@
 
 import asyncio
 import contextvars
+import socket
 import threading
 from contextlib import asynccontextmanager
 
 import grpc
 import grpc.aio
+import h2.connection
 import pytest
 
 from distlog.api.status import status_of
@@ -17,6 +19,14 @@ from distlog.server.grpc.transport import core
 from tests.support.grpc_server import drain_calls, eventually, open_channel, refusal
 
 CALLER = contextvars.ContextVar("caller", default=b"nobody")
+HEADERS = {
+    ":method": "POST",
+    ":scheme": "http",
+    ":authority": "node",
+    ":path": "/a/B",
+    "te": "trailers",
+    "content-type": "application/grpc",
+}
 
 
 @asynccontextmanager
@@ -165,6 +175,24 @@ async def test_call_beyond_the_limit_is_refused():
         assert refused.code is grpc.StatusCode.RESOURCE_EXHAUSTED
         await first.write(b"late")
         assert await first.read() == b"late"
+
+
+async def test_stop_cuts_a_client_that_does_not_read():
+    async def handler(_request, context):
+        await context.write(bytes(32 * MIB))
+
+    client = h2.connection.H2Connection()
+    client.initiate_connection()
+    client.send_headers(1, HEADERS.items())
+    client.increment_flow_control_window(64 * MIB)
+    client.increment_flow_control_window(64 * MIB, stream_id=1)
+    async with serving(handler) as (server, _, _):
+        with socket.create_connection(("127.0.0.1", server._port)) as frozen:
+            frozen.sendall(client.data_to_send())
+            await eventually(lambda: server.calls)
+            # The core fills the socket within this time.  TCP gives up only after 20 s.
+            async with asyncio.timeout(10):
+                await server.stop(0.2)
 
 
 async def test_stop_ends_the_thread():
