@@ -150,9 +150,15 @@ def configure_logging(level: str, levels: Mapping[str, str], log_format: str) ->
     logging.basicConfig(level=_counted(level), handlers=[output, memory], force=True)
     # Casbin logs each model and each question.
     logging.getLogger("casbin").setLevel(logging.WARNING)
+    logging.getLogger("grpc._cython.cygrpc").addFilter(_quotes_no_header)
     for name, its_level in levels.items():
         logging.getLogger(name).setLevel(_counted(its_level))
     return memory
+
+
+def _quotes_no_header(record: logging.LogRecord) -> bool:
+    """Drop gRPC's error for each header that is not UTF-8.  Its value may be a secret."""
+    return not str(record.msg).startswith("Invalid encoding on")
 
 
 def is_json(log_format: str) -> bool:

@@ -34,6 +34,15 @@ CHANNEL_OPTIONS = [
     # Otherwise gRPC sizes it by machine and load, up to tens of MiB.
     ("grpc.http2.bdp_probe", 0),
 ]
+# The headers of a call, for a client that writes HTTP/2's frames itself.
+HEADERS = {
+    ":method": "POST",
+    ":scheme": "http",
+    ":authority": "node",
+    ":path": "/log.v1.Log/Produce",
+    "te": "trailers",
+    "content-type": "application/grpc",
+}
 INCIDENT_BYTES = bytes.fromhex("00112233445566778899")
 
 

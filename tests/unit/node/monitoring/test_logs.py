@@ -6,10 +6,12 @@ import io
 import json
 import logging
 import re
+import socket
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
+import h2.connection
 import pytest
 
 from distlog.node.logs import (
@@ -27,7 +29,9 @@ from distlog.node.logs import (
     configure_logging,
     package_of,
 )
+from tests.support.grpc_server import HEADERS, Serving, eventually, serve
 from tests.support.paths import ROOT
+from tests.support.running import run_by
 
 
 class Terminal(io.StringIO):
@@ -71,6 +75,19 @@ def test_default_is_text_on_terminal_else_json(
     else:
         assert "WARNING distlog.node a disk is slow" in line
     assert memory.counts["node", "warning"] == 1
+
+
+@pytest.mark.usefixtures("logging_restored")
+@run_by(serve)
+async def test_grpc_header_in_latin_1_is_not_logged(server: Serving) -> None:
+    memory = configure_logging("info", {}, "text")
+    client = h2.connection.H2Connection()
+    client.initiate_connection()
+    client.send_headers(1, [*HEADERS.items(), (b"authorization", b"s\xe9cret")])
+    with socket.create_connection(("127.0.0.1", server.port)) as connection:
+        connection.sendall(client.data_to_send())
+        await eventually(lambda: server.listener.calls.running_count)
+    assert not [line for line in memory.last if line.logger.startswith("grpc")]
 
 
 @pytest.mark.usefixtures("logging_restored")

@@ -16,17 +16,9 @@ from distlog.errors import InternalError
 from distlog.server.common.limits import MIB, ServerLimits
 from distlog.server.grpc.listen import server_options
 from distlog.server.grpc.transport import core
-from tests.support.grpc_server import drain_calls, eventually, open_channel, refusal
+from tests.support.grpc_server import HEADERS, drain_calls, eventually, open_channel, refusal
 
 CALLER = contextvars.ContextVar("caller", default=b"nobody")
-HEADERS = {
-    ":method": "POST",
-    ":scheme": "http",
-    ":authority": "node",
-    ":path": "/a/B",
-    "te": "trailers",
-    "content-type": "application/grpc",
-}
 
 
 @asynccontextmanager
