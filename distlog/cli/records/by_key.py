@@ -43,6 +43,8 @@ async def records_of_key(client: Client, namespace: argparse.Namespace) -> list[
         try:
             records = await client.history(topic, key, start=int(namespace.start or 0))
         except OffsetOutOfRange as error:
+            if error.offset >= error.start_offset:
+                raise
             problem = (
                 f"the key's partition was trimmed to offset {error.start_offset}, so records may "
                 "be missing: give --from start to print the rest"

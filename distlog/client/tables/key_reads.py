@@ -46,6 +46,7 @@ class KeyMethods(AdminCalls):
 
         Raises:
             OffsetOutOfRange: The partition was trimmed beyond `start`, so records may be missing.
+                Or the read is not local, and `start` lies beyond the end of the partition.
             TransactionOpen: An open transaction hid a record of the key until the timeout.
             InvalidRequest: The topic has no key index.
             KeyIndexFull: The node has no memory for the newest records of the index.

@@ -77,6 +77,17 @@ async def test_only_a_local_read_may_be_stale(cluster):
 
 
 @run_by(simulated, names=ONE)
+async def test_start_beyond_the_log_raises(cluster):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        await client.produce("t", b"v", key=b"k")
+        assert await client.history("t", b"k", start=1) == []
+        assert await client.history("t", b"k", start=2, local=True) == []
+        with pytest.raises(OffsetOutOfRange):
+            await client.history("t", b"k", start=2)
+
+
+@run_by(simulated, names=ONE)
 async def test_trimmed_history_raises_and_a_key_without_records_is_new(cluster):
     async with client_of(cluster) as client:
         await client.create_topic("t", configs=INDEXED)

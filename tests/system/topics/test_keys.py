@@ -93,6 +93,9 @@ def test_commands(distlog, tmp_path, capfd):
         log.trim_topic(topic, partition=partition_of_key(b"k", 3), start_offset=1)
         assert "give --from start" in run("consume", "--key", "k")[1]
         assert run("consume", "--key", "k", "--from", "start") == (0, "b\nc\n")
+        status, problem = run("consume", "--key", "k", "--from", "99")
+        assert status
+        assert "trimmed" not in problem
 
 
 def test_plain_grpc_needs_no_hash(distlog):

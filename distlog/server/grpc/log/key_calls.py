@@ -10,7 +10,7 @@ from distlog.cluster.keys.reads import KeyPage, home_of
 from distlog.cluster.keys.wait_limit import within_time_left
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import DistlogError, InvalidRequest, NoLeader
+from distlog.errors import DistlogError, InvalidRequest, NoLeader, OffsetOutOfRange
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirm, confirmed_refusal
 from distlog.server.common.gate import Access
@@ -82,6 +82,7 @@ class KeyCalls:
             last = await reads.last_record(name, request.key, limit)
             page = KeyPage([] if last is None else [last], None)
         else:
+            self._check_start(name, request)
             start = None if request.from_earliest else request.offset
             page = await reads.history(name, request.key, start, limit)
         return log_pb2.ConsumeKeyResponse(
@@ -91,6 +92,14 @@ class KeyCalls:
             partition_count=partition_count,
             topic_id=self._log.reads.topic_id(topic),
         )
+
+    def _check_start(self, name: TopicPartition, request: log_pb2.ConsumeKeyRequest) -> None:
+        """Refuse a start beyond the log, as from a snapshot of lost records."""
+        # A node that answers from its own log may only be behind.
+        if request.offset and consistency_of(request) is not Consistency.LOCAL:
+            extent = self._log.reads.extent(name)
+            if request.offset > extent.high_watermark:
+                raise OffsetOutOfRange(request.offset, extent.start_offset, extent.high_watermark)
 
     def _wait_s(self, wait_max_ms: int) -> float:
         """Return the limit for the waits of a request with this field."""
