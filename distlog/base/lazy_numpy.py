@@ -8,13 +8,14 @@ directly.
 import os
 import sys
 import threading
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
-__all__ = ["is_numpy_loaded", "note_missed_saving", "np"]
+__all__ = ["import_numpy_if_due", "is_numpy_loaded", "note_missed_saving", "np"]
 
 # The import takes about this long.
 IMPORT_S = 0.1
+# After this time, a caller no longer waits for the import.
+IMPORT_TIMEOUT_S = 5.0
 
 # A fork waits while the client's thread imports NumPy.  Otherwise the child would inherit half a
 # module, and wait forever for the rest.
@@ -53,19 +54,28 @@ def is_numpy_loaded() -> bool:
 
 
 def note_missed_saving(saving_s: float) -> None:
-    """Note that some work took `saving_s` longer than with NumPy.
-
-    Once these times add up to the cost of the import, a thread imports NumPy.  In the caller's
-    thread the import would block an event loop, and after Ctrl-C it could not be repeated.
-    """
-    global _missed_s, _thread
+    """Note that some work took `saving_s` longer than with NumPy."""
+    global _missed_s
     _missed_s += saving_s
-    if _missed_s >= IMPORT_S and not (_is_importing() or is_numpy_loaded()):
-        _missed_s = 0.0
-        _thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)
+
+
+def import_numpy_if_due() -> None:
+    """Import NumPy once the missed savings add up to the cost of the import.
+
+    Call this only in the program's thread, or while the program waits.  Code that runs meanwhile
+    can find half a module in `sys.modules`, and its own import of a part of NumPy can fail.
+    """
+    global _thread
+    if _missed_s < IMPORT_S or _thread is not None or is_numpy_loaded():
+        return
+    # No signal handler runs in another thread.  After Ctrl-C, the import could not be repeated.
+    _thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)
+    try:
+        _thread.start()
+    except RuntimeError:
         # An exiting interpreter starts no thread.
-        with suppress(RuntimeError):
-            _thread.start()
+        return
+    _thread.join(IMPORT_TIMEOUT_S)
 
 
 def _is_importing() -> bool:

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from distlog.base.lazy_numpy import import_numpy_if_due
 from distlog.client.batches import NO_RECORDS, Batch
 from distlog.client.group_values import TopicPartition
 from distlog.client.groups.progress import (
@@ -157,6 +158,8 @@ class ProgramInputs:
 
     def begin_collecting(self) -> None:
         """Mark the records in progress as processed, before a call of `collect`."""
+        # `collect` decodes in the session's thread, while the program's other tasks run.
+        import_numpy_if_due()
         self._recall_interrupted_records()
         self.mark_processed()
         self._progress.collected = self._progress.collected or CollectedRecords()

@@ -225,7 +225,14 @@ class TableFollower:
         if load is not None and (load.is_ended or load.topic.topic_id != topic.topic_id):
             self._drop_load()
         if self._load is None:
-            self._load = TopicLoad(self.routing, self.settings, topic, self.prefix, self._due.set)
+            self._load = TopicLoad(
+                self.routing,
+                self.settings,
+                topic,
+                self.prefix,
+                wake=self._due.set,
+                is_awaited=lambda: bool(self._served),
+            )
         return self._load
 
     def _drop_load(self) -> None:

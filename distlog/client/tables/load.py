@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
+from distlog.base.lazy_numpy import import_numpy_if_due
 from distlog.base.runtime import SystemClock
 from distlog.client.batches import Received, columns_from
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
@@ -40,16 +41,19 @@ class TopicLoad:
         topic: TopicRange,
         prefix: bytes,
         wake: Callable[[], None],
+        is_awaited: Callable[[], bool],
     ) -> None:
         """Prepare a load, which `catch_up` starts.
 
         Args:
             wake: Asks for a new description of the topic.  Called when a reader has failed, or has
                 found more partitions.
+            is_awaited: Tells whether a call of the program waits for the table.
         """
         self._routing = routing
         self._settings = replace(settings, topic_id=topic.topic_id)
         self._wake = wake
+        self._is_awaited = is_awaited
         # The newest description, and its start offsets by partition.
         self.topic = topic
         self._starts: dict[int, int] = {}
@@ -160,6 +164,8 @@ class TopicLoad:
     async def _apply(self, batch: Received) -> None:
         if batch.partition == 0 and len(self._readers) > 1:
             batch = replace(batch, of_several=True)
+        if self._is_awaited():
+            import_numpy_if_due()
         offset = batch.wanted.start
         while offset < batch.wanted.stop:
             offset = self._apply_from(batch, offset)

@@ -43,18 +43,24 @@ import os, sys, distlog
 from distlog.base import lazy_numpy
 
 with distlog.SyncClient(sys.argv[1]) as client:
-    client.create_topic("long")
+    client.create_topic("long", exist_ok=True)
     with client.producer("long") as producer:
         producer.produce_batch([distlog.NewRecord(b"%d" % at, b"k") for at in range(1000)])
     first = list(client.consume("long", end="latest"))
     assert "numpy" not in sys.modules
     lazy_numpy.IMPORT_S = 0
-    assert list(client.consume("long", end="latest")) == first
-    # The child gets all of NumPy or none of it.
+    if sys.argv[2] == "table":
+        assert client.table("long")[b"k"] == b"999"
+    elif sys.argv[2] == "group":
+        with client.consume("long", group="long") as records:
+            assert records.take(1) == first[:1]
+    else:
+        assert next(client.consume("long")) == first[0]
+    # The program never meets half a module.
+    assert sys.modules["numpy"].isscalar(1)
     if not (pid := os.fork()):
         os._exit(int(lazy_numpy.np.arange(3).sum()))
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3
-    lazy_numpy._thread.join()
     assert list(client.consume("long", end="latest")) == first
 """
 LINES = [f"{number:0100}\n" for number in range(2000)]
@@ -82,7 +88,8 @@ def test_only_large_batches_load_a_slow_library(make_cluster: MakeCluster) -> No
     assert run(*consume, "--last", "2") == ("".join(LINES[-2:]), set())
     assert run("-c", COMPRESSING_SENDER, address) == ("", {"numpy"})
     assert run(*consume, "--last", "2") == ("998\n999\n", set())
-    assert run("-c", LONG_READER, address) == ("", {"numpy"})
+    for reader in "consumer", "group", "table":
+        assert run("-c", LONG_READER, address, reader) == ("", {"numpy"})
 
 
 def test_node_loads_numpy_at_its_start() -> None:
