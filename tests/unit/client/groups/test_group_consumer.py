@@ -4,6 +4,7 @@ The tests show who reads what, when a record counts as processed, and what a cra
 """
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import distlog as package
 from distlog import Client, GroupConsumer, Record, SyncClient, TopicPartition
 from distlog.client.groups import session as group_session
 from distlog.client.groups.calls import Groups
+from distlog.client.groups.fetcher import Fetcher
 from distlog.client.transport.attempts import Deadline
 from distlog.errors import (
     GroupNotEmpty,
@@ -195,6 +197,30 @@ def test_consumer_survives_cancelling_all_tasks(distlog: Cluster) -> None:
             cancel_other_tasks()
             assert len(await take(records, PARTITION_COUNT)) == PARTITION_COUNT
 
+    tried(distlog, body)
+
+
+def test_take_follows_a_cancelled_wait(distlog: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    began = threading.Event()
+    goes_on = threading.Event()
+    wait = Fetcher.wait
+
+    async def late_wait(fetcher: Fetcher) -> bool:
+        began.set()
+        goes_on.wait()
+        return await wait(fetcher)
+
+    async def body(client: Client, topic: str) -> None:
+        await fill(client, topic, b"a")
+        async with client.consume(topic, group="late") as records:
+            waiting = asyncio.create_task(anext(records))
+            await asyncio.to_thread(began.wait)
+            waiting.cancel()
+            await asyncio.wait([waiting])
+            asyncio.get_running_loop().call_soon(goes_on.set)
+            assert len(await records.take(PARTITION_COUNT)) == PARTITION_COUNT
+
+    monkeypatch.setattr(Fetcher, "wait", late_wait)
     tried(distlog, body)
 
 
