@@ -223,6 +223,7 @@ class Server:
         self.calls.remove(call)
         self._newer.discard(call)
         self._older.discard(call)
+        call.release()
 
     def _watch_older(self) -> None:
         for call in self._older:
@@ -257,6 +258,7 @@ class Call(GrpcContext):
 
     def __init__(self, server: Server, event: Any) -> None:
         self._server = server
+        # None after `release`.
         self._call = event.call
         self._details = event.call_details
         self._metadata: Metadata = event.invocation_metadata
@@ -324,20 +326,28 @@ class Call(GrpcContext):
         while self._callbacks:
             self._callbacks.pop()(self)
 
+    def release(self) -> None:
+        """Free the core's call, even if a reference cycle keeps this object.
+
+        The core refuses the new calls of a connection that has too many unfreed ones.
+        """
+        self._call = None
+
     # --- The context ------------------------------------------------------------------------------
 
     def origin(self) -> Origin:
         return Origin(self.time_remaining, self.add_done_callback)
 
     def peer(self) -> str:
-        address: bytes = self._call.peer()
+        address: bytes = self._core_call().peer()
         return address.decode()
 
     def invocation_metadata(self) -> Metadata:
         return self._metadata
 
     def auth_context(self) -> dict[str, list[bytes]]:
-        return {name.decode(): values for name, values in cygrpc.auth_context(self._call).items()}
+        properties = cygrpc.auth_context(self._core_call())
+        return {name.decode(): values for name, values in properties.items()}
 
     def time_remaining(self) -> float | None:
         deadline_s: float = self._details.deadline
@@ -383,6 +393,11 @@ class Call(GrpcContext):
         raise grpc.aio.AbortError
 
     # --- Operations of the core -------------------------------------------------------------------
+
+    def _core_call(self) -> Any:
+        if self._call is None:
+            raise grpc.aio.InternalError("the call has ended")
+        return self._call
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -71,6 +71,19 @@ async def test_compressed_request_arrives_unpacked(compression):
         assert await channel.unary_unary("/a/B")(bytes(MIB), compression=compression) == bytes(MIB)
 
 
+async def test_uncollected_calls_leave_their_connection_usable():
+    # As in a reference cycle that waits for a full collection.
+    uncollected = []
+
+    async def handler(_request, context):
+        uncollected.append(context)
+        return await context.read()
+
+    async with serving(handler) as (_, channel, _):
+        for _ in range(600):
+            assert await channel.unary_unary("/a/B")(b"request") == b"request"
+
+
 async def test_flood_leaves_the_loop_its_steps(monkeypatch):
     monkeypatch.setattr(core, "STEP_TIME_MAX_S", 0)
     run_counts = [0]
