@@ -129,6 +129,18 @@ async def test_rolling_upgrade(cluster):
         await kafka_write(await wait_for_leader(cluster), [SECOND], topic="old")
 
 
+@run_by(simulated, released=("n2", "n3"))
+async def test_both_releases_apply_a_growth_alike(cluster):
+    """Replicas that differ in a setting send different metadata, which stops all shards."""
+    async with client_of(cluster) as client:
+        await client.transfer_leadership("n1")
+        await client.create_topic("t", partition_count=2, configs={KEY_PARTITIONER: "any"})
+        await client.add_partitions("t", partition_count=4)
+        await asyncio.sleep(1)
+        new, old = (cluster[name].replica.state_machine.topic_by_name("t") for name in ("n1", "n2"))
+        assert new.settings.configs.pairs == old.settings.configs.pairs
+
+
 @pytest.mark.parametrize("end", ["operator", "growth", "no compaction"])
 @run_by(simulated, names=ONE)
 async def test_compacted_topic_refuses_only_the_mixture(cluster, *, end):
