@@ -271,6 +271,9 @@ def _keys(array: pa.Array) -> list[Any]:
 
 
 def _headers(array: pa.Array) -> list[Any]:
+    if types.is_list(array.type) and not len(array.flatten()):
+        # Empty lists have lost their item type in pandas, and DuckDB 1 then calls them integers.
+        return _grouped(array, [])
     array = array.cast(HEADERS)
     names, values = array.flatten().flatten()
     if names.null_count:
