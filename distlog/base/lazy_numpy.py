@@ -69,13 +69,15 @@ def import_numpy_if_due() -> None:
     if _missed_s < IMPORT_S or _thread is not None or is_numpy_loaded():
         return
     # No signal handler runs in another thread.  After Ctrl-C, the import could not be repeated.
-    _thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)
+    thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)
+    # Another reader may replace this with its own thread.
+    _thread = thread
     try:
-        _thread.start()
+        thread.start()
     except RuntimeError:
         # An exiting interpreter starts no thread.
         return
-    _thread.join(IMPORT_TIMEOUT_S)
+    thread.join(IMPORT_TIMEOUT_S)
 
 
 def _is_importing() -> bool:

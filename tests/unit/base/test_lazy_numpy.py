@@ -1,12 +1,15 @@
-"""NumPy loads at its first use.  Each test needs a process that has not imported it."""
+"""NumPy loads at its first use.  Most tests need a process that has not imported it."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
+
+from distlog.base import lazy_numpy
 
 CHECKSUMS = """
 import random, sys
@@ -50,3 +53,18 @@ def test_checksums_are_the_same_without_numpy() -> None:
 def test_child_forked_during_the_import_can_use_numpy(tmp_path: Path) -> None:
     (tmp_path / "numpy.py").write_text(SLOW_MODULE)
     subprocess.run([sys.executable, "-c", FORK], cwd=tmp_path, check=True)
+
+
+def test_two_readers_may_begin_the_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    start = threading.Thread.start
+
+    def start_beside_other(thread: threading.Thread) -> None:
+        start(thread)
+        # The other reader has not started its thread yet.
+        lazy_numpy._thread = threading.Thread()
+
+    monkeypatch.setattr(threading.Thread, "start", start_beside_other)
+    monkeypatch.setattr(lazy_numpy, "_thread", None)
+    monkeypatch.setattr(lazy_numpy, "IMPORT_S", 0)
+    monkeypatch.setattr(lazy_numpy, "is_numpy_loaded", lambda: False)
+    lazy_numpy.import_numpy_if_due()
