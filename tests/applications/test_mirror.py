@@ -556,14 +556,15 @@ def test_group_at_a_marker_survives_the_retention(kafka, distlog, mirror, topic)
 
 
 def test_conflicting_schema_is_refused(mirror, topic, make_cluster):
-    """Both registries have given their first id, to different schemas."""
-    mirror.client.register_schema("ours", '"int"')
+    """Both registries have given the same id to different schemas."""
+    ours = mirror.client.register_schema("ours", '"int"')
     registry = make_cluster(["n1"])
     registry.serve_console()
     registry.start()
     asyncio.run(registry.all_ready())
     with SyncClient(registry.addresses) as client:
-        client.register_schema("theirs", '"string"')
+        client.configure_schemas(mode="IMPORT")
+        client.register_schema("theirs", '"string"', schema_id=ours.schema_id, version=1)
     flags = "--promote", "--schema-registry", registry["n1"].console_url
     assert "theirs" in mirror.run(topic, *flags, status=1)
     mirror.check_read_only(topic)
