@@ -5,8 +5,15 @@ from playwright.async_api import expect
 
 from distlog.client import Rule
 from tests.page.browser import HTML, at_follower, follow, needs_chromium, press, shows
+from tests.support.process_cluster import NODE_IDS
 
 pytestmark = needs_chromium
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    """Nodes that keep their leader if the machine stalls: only it knows the jobs' last errors."""
+    return make_cluster(NODE_IDS, "--election-timeout-min-s=10", "--election-timeout-max-s=12")
 
 
 async def fail_some(client, delayed_count=0):
@@ -25,7 +32,7 @@ def section(page, title):
     return page.locator("section").filter(has=page.get_by_role("heading", name=title, exact=True))
 
 
-def test_queue_shows_why_its_jobs_fail(make_cluster):
+def test_queue_shows_why_its_jobs_fail(cluster):
     async def story(page, client):
         await fail_some(client, delayed_count=21)
         await page.goto("/queues")
@@ -54,10 +61,10 @@ def test_queue_shows_why_its_jobs_fail(make_cluster):
         await follow(page, "mail · 0 · 0")
         await expect(page.locator(".record pre").last).to_have_text("first")
 
-    at_follower(make_cluster(), story)
+    at_follower(cluster, story)
 
 
-def test_operator_cancels_a_blocking_job(make_cluster):
+def test_operator_cancels_a_blocking_job(cluster):
     async def story(page, client):
         dialog = page.get_by_role("dialog")
         rows = section(page, "Jobs").locator("tbody tr")
@@ -96,11 +103,11 @@ def test_operator_cancels_a_blocking_job(make_cluster):
         await press(page, "Save")
         await expect(dialog).to_contain_text("An ordered queue reads this topic")
 
-    at_follower(make_cluster(), story)
+    at_follower(cluster, story)
 
 
 @pytest.mark.full
-def test_retry_of_all_works_with_long_keys(make_cluster):
+def test_retry_of_all_works_with_long_keys(cluster):
     async def story(page, client):
         await client.create_topic("mail")
         for _ in range(80):
@@ -113,10 +120,10 @@ def test_retry_of_all_works_with_long_keys(make_cluster):
         await press(page.get_by_role("dialog"), "Retry now")
         await expect(page.locator(".stats dd").first).to_have_text("80")
 
-    at_follower(make_cluster(), story)
+    at_follower(cluster, story)
 
 
-def test_errors_need_the_rights_of_the_viewer(make_cluster):
+def test_errors_need_the_rights_of_the_viewer(cluster):
     async def story(page, client):
         reads_jobs = Rule("*", "mail", "consume")
         reads_letters = Rule("*", "mail.dead", "consume")
@@ -135,10 +142,10 @@ def test_errors_need_the_rights_of_the_viewer(make_cluster):
         await shows(page, "It needs the right consume on the queue and its topics")
         await shows(page, "no address")
 
-    at_follower(make_cluster(), story)
+    at_follower(cluster, story)
 
 
-def test_queue_shows_the_dead_letters_of_each_topic(make_cluster):
+def test_queue_shows_the_dead_letters_of_each_topic(cluster):
     async def story(page, client):
         for topic in "mail", "pay":
             await client.create_topic(topic)
@@ -156,4 +163,4 @@ def test_queue_shows_the_dead_letters_of_each_topic(make_cluster):
         await expect(letters).to_have_count(1)
         await expect(letters).to_contain_text("mail.dead · 0 · 0")
 
-    at_follower(make_cluster(), story)
+    at_follower(cluster, story)
