@@ -27,7 +27,8 @@ from tests.unit.schemas.samples import AVRO, JSON, PROTO3, SAMPLES, record
 ORDER = SAMPLES["AVRO"][1] | {
     "at": datetime(2026, 1, 31, tzinfo=UTC),
     "lines": [{"price": Decimal("-1.50"), "weight": 0.1}],
-    "tags": {"a": None, "b": b"b", "c": "A"},
+    # No symbol of the union's enum: fastavro would prefer that branch to the earlier `string`.
+    "tags": {"a": None, "b": b"b", "c": "text"},
     "code": b"ab",
 }
 REQUEST = AttributeContext.Request(id="7", time={"seconds": 5})
