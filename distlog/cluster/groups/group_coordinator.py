@@ -160,8 +160,6 @@ class _Running:
             stored.set_result(None)
         else:
             stored.set_exception(refusal)
-            # Mark the exception as retrieved: the waiter may be gone.
-            stored.exception()
 
 
 class GroupCoordinator:

@@ -31,12 +31,10 @@ class StoreWorkers:
         worker = min(self._loads, key=self._loads.__getitem__)
         self._loads[worker] += 1
         future = worker.submit(function, *args)
-        future.add_done_callback(lambda done: self._finished(worker, done))
+        future.add_done_callback(lambda _done: self._finished(worker))
         return shielded(future)
 
-    def _finished(self, worker: Worker, done: asyncio.Future[Any]) -> None:
-        # Retrieve the error, or asyncio would log it if the caller is gone.
-        done.exception()
+    def _finished(self, worker: Worker) -> None:
         self._loads[worker] -= 1
         if self._is_closed:
             self.close()

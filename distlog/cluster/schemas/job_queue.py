@@ -89,11 +89,8 @@ class JobQueue:
         future.add_done_callback(self._finished)
         return future
 
-    def _finished(self, future: asyncio.Future[Any]) -> None:
+    def _finished(self, _future: asyncio.Future[Any]) -> None:
         self._turn.release()
-        # Without this, asyncio would log the error of a job whose caller has gone.
-        if not future.cancelled():
-            future.exception()
         if not self._is_closed:
             if self._idle is not None:
                 self._idle.cancel()
