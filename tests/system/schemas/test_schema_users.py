@@ -27,7 +27,7 @@ from tests.unit.schemas.samples import AVRO, JSON, PROTO3, SAMPLES, record
 ORDER = SAMPLES["AVRO"][1] | {
     "at": datetime(2026, 1, 31, tzinfo=UTC),
     "lines": [{"price": Decimal("-1.50"), "weight": 0.1}],
-    # No symbol of the union's enum: fastavro would prefer that branch to the earlier `string`.
+    # The text is no symbol of the union's enum, because fastavro would then choose that branch.
     "tags": {"a": None, "b": b"b", "c": "text"},
     "code": b"ab",
 }

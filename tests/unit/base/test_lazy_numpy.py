@@ -57,9 +57,11 @@ def test_child_forked_during_the_import_can_use_numpy(tmp_path: Path) -> None:
 
 def test_two_readers_may_begin_the_import(monkeypatch: pytest.MonkeyPatch) -> None:
     start = threading.Thread.start
+    started = []
 
     def start_beside_other(thread: threading.Thread) -> None:
         start(thread)
+        started.append(thread)
         # The other reader has not started its thread yet.
         lazy_numpy._thread = threading.Thread()
 
@@ -68,3 +70,4 @@ def test_two_readers_may_begin_the_import(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(lazy_numpy, "IMPORT_S", 0)
     monkeypatch.setattr(lazy_numpy, "is_numpy_loaded", lambda: False)
     lazy_numpy.import_numpy_if_due()
+    assert [thread.name for thread in started] == ["distlog-import"]

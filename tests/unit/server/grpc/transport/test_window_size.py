@@ -9,14 +9,7 @@ from h2.events import PingAckReceived
 
 from distlog.node.config import ServeConfig
 from distlog.node.real import server_limits
-from tests.support.grpc_server import serve
-
-HEADERS = {
-    ":method": "POST",
-    ":scheme": "http",
-    ":authority": "node",
-    ":path": "/log.v1.Log/Produce",
-}
+from tests.support.grpc_server import HEADERS, serve
 
 
 @pytest.mark.parametrize("size", [64 << 10, 4 << 20])
