@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 import msgspec
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
+from distlog.base.concurrency import map_concurrently
 from distlog.base.display import names_text
 from distlog.cli.admin.source_registry import SourceReference, SourceRegistry, SourceVersion
 from distlog.client import Client, SchemaReference, SchemaSubject, SchemaVersion
@@ -36,6 +37,7 @@ from distlog.security.policy import schema_resource
 from distlog.state.configs import MIRROR_SOURCE
 from distlog.state.schemas import NUMBER_MAX
 
+CONCURRENT_CHANGE_COUNT = 16
 WITHDRAWN = "the source does not have it, so it is marked as deleted here; its id stays readable"
 # A subject and the number of a version at the source -> the number of that version here.
 Numbers = Mapping[tuple[str, int], int]
@@ -284,10 +286,18 @@ async def _import(
         await _keep_latest(client, copied, ids, result)
         await _copy_marks(client, copied, levels, result)
     finally:
-        for subject, mode in modes.items():
-            with contextlib.suppress(SchemaChangeRefused):
-                await client.configure_schemas(subject, mode=mode)
+        await _restore_modes(client, modes)
     return result
+
+
+async def _restore_modes(client: Client, modes: Mapping[str, str]) -> None:
+    """Set the mode of each subject.  Concurrent changes share their fsyncs."""
+
+    async def restore(subject: str) -> None:
+        with contextlib.suppress(SchemaChangeRefused):
+            await client.configure_schemas(subject, mode=modes[subject])
+
+    await map_concurrently(restore, modes, CONCURRENT_CHANGE_COUNT)
 
 
 def _renumbered(version: SourceVersion, numbers: Numbers) -> SourceVersion:
