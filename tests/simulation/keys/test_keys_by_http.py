@@ -1,8 +1,16 @@
 """The HTTP API reads and writes by key, on every shard."""
 
+import asyncio
+
+from distlog.security.policy import Permission
+from tests.simulation.consoles import basic
 from tests.simulation.keys.keyed import INDEXED, key_in
 from tests.simulation.shards.http_site import on_site, values
 from tests.support.running import run_by
+from tests.support.stories import wait_for_leader
+from tests.support.users import user_with
+
+SETTINGS = {"configs": INDEXED}
 
 
 def batch(key, if_offset, *texts):
@@ -17,7 +25,7 @@ async def test_history_and_conditions(site):
         status, error = await site.call(method, f"topics/t/{path}", body)
         return status, error["reason"]
 
-    topic = {"name": "t", "partition_count": 2, "shards": "all", "settings": {"configs": INDEXED}}
+    topic = {"name": "t", "partition_count": 2, "shards": "all", "settings": SETTINGS}
     await site.ok("POST", "topics", topic)
     for partition in 0, 1:
         key = key_in(partition, 2).decode()
@@ -41,3 +49,19 @@ async def test_history_and_conditions(site):
     await site.ok("DELETE", "topics/t/records")
     assert (await refusal("GET", f"history?key={key}"))[1] == "OFFSET_OUT_OF_RANGE"
     assert await site.get(f"{history}&offset=earliest") == {"records": [], "next_offset": None}
+
+
+@run_by(on_site)
+async def test_condition_needs_the_right_to_read(site):
+    for name, shard in ("near", "0"), ("far", "1"):
+        await site.ok("POST", "topics", {"name": name, "shards": shard, "settings": SETTINGS})
+    log = await wait_for_leader(site.shards[0])
+    rights = [Permission("alice", "*", "produce"), Permission("alice", "near", "consume")]
+    await log.policy.change([Permission("bob", "*", "*"), *rights], ())
+    await log.users.set(user_with("alice", "a password"))
+    await asyncio.sleep(1)
+    site.login = basic("alice")
+    await site.ok("POST", "topics/near/records?key=k&if_offset=-1", 1)
+    await site.ok("POST", "topics/far/records?key=k", 1)
+    status, error = await site.call("POST", "topics/far/records?key=k&if_offset=7", 1)
+    assert (status, error["metadata"]["action"]) == (403, "consume")

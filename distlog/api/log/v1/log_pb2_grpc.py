@@ -215,7 +215,8 @@ class LogServicer:
 
     def TransactIf(self, request, context):
         """Like Transact, but only if the last records of some keys are the expected ones. Otherwise it
-        fails with KEY_CHANGED. The topics of these keys need `distlog.key.index.enable`.
+        fails with KEY_CHANGED. The topics of these keys need `distlog.key.index.enable`, and the
+        caller needs `consume` on them.
 
         A retry with the same producer and sequences gets the first result, and never a conflict with
         its own write. This is a call of its own, because an older node would ignore a new field.

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
+from distlog.cluster.keys.conditions import check_condition_count
 from distlog.security.operations import On, Operation
 from distlog.server.common.gate import Access
 from distlog.server.grpc.handling.requests import check_count, check_topic, check_transactional_id
@@ -56,6 +57,15 @@ async def check_transact(
         check_group_name(request.commit.group)
         committing.check_group(request.commit.group)
         await committing.check_each(_distinct_topics(request.commit.offsets))
+
+
+async def check_transact_if(access: Access, request: log_pb2.TransactIfRequest) -> None:
+    """Also check each condition as a read: its outcome shows whether and where its key exists."""
+    await check_transact(access, request)
+    check_condition_count(len(request.conditions))
+    numbers = {each.append for each in request.conditions}
+    appends = [each for number, each in enumerate(request.appends) if number in numbers]
+    await access.for_operation(Operation.READ_RECORDS).check_each(_distinct_topics(appends))
 
 
 async def check_list_topics(access: Access, _request: log_pb2.ListTopicsRequest) -> None:

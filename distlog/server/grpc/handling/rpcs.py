@@ -17,6 +17,7 @@ from distlog.server.grpc.handling.permissions import (
     check_remove_member,
     check_request,
     check_transact,
+    check_transact_if,
 )
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 
@@ -163,7 +164,7 @@ ROWS = (
         "log.v1.Log.TransactIf",
         Operation.WRITE_RECORDS,
         Scope.DATA,
-        own_check=check_transact,
+        own_check=check_transact_if,
         partitions=lambda request: request.appends,
         usual_size=0,
     ),

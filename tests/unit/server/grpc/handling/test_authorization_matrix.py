@@ -104,6 +104,15 @@ async def test_denial_hides_whether_topic_exists() -> None:
         assert server.node.calls["reads.topic"].count == 0
 
 
+async def test_condition_needs_the_right_to_read() -> None:
+    async with asyncio.timeout(60), secured(POLICY) as server:
+        request = REQUESTS["TransactIf"]("orders-1")
+        request.conditions.add(key=b"k", if_offset=7)
+        answer = await outcome(server.channel("writer"), "TransactIf", "", request)
+        assert isinstance(answer, NotAuthorized)
+        assert (answer.action, answer.resource) == ("consume", "orders-1")
+
+
 async def test_new_producer_learns_only_of_its_own_missing_topics() -> None:
     async with asyncio.timeout(60), secured(POLICY) as server:
         await fill_anew(server)
