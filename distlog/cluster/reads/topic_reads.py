@@ -303,6 +303,7 @@ class TopicReads:
         uncommitted: bool = False,
         waits: bool = True,
         one_record: bool = False,
+        wanted: Sequence[int] = (),
         past_open: bool = False,
     ) -> list[StoredBatch]:
         """Return whole batches, starting with the batch that holds `offset`.
@@ -316,6 +317,7 @@ class TopicReads:
             uncommitted: Return aborted batches too.  Otherwise control batches replace them.
             waits: Wait for the object store.  Otherwise a read that needs it raises Downloading.
             one_record: Only the record at `offset` is needed, so its batch may be cut to it.
+            wanted: With `one_record`: see `Segment.read_one`.
             past_open: Go beyond the stable offset, and so return open transactions too.
 
         Raises OffsetOutOfRange, TopicNotFound, CorruptBatch, ObjectStoreFailed, and NoLeader if no
@@ -329,7 +331,7 @@ class TopicReads:
         while True:
             try:
                 batches = await self._read(
-                    partition, offset, size_max, uncommitted, past_open, one_record, waits
+                    partition, offset, size_max, uncommitted, past_open, one_record, waits, wanted
                 )
                 if batches:
                     self.served.add(batches)
@@ -342,7 +344,7 @@ class TopicReads:
     async def read_each(
         self, partition: TopicPartition, offsets: Sequence[int], size_max: int
     ) -> list[StoredBatch]:
-        """Return a batch for each of the first offsets, as a local `read` of one record does.
+        """Return the batches with the first offsets, as local reads of one record do.
 
         The batches may belong to open transactions: call `open_firsts` just before.
         Offsets in sealed segments share a trip to the worker, which costs more than a small read.
@@ -359,6 +361,7 @@ class TopicReads:
             size_max=0,
             consistency=Consistency.LOCAL,
             one_record=True,
+            wanted=tuple(offsets),
             past_open=True,
         )
         return batches[:1]
@@ -395,6 +398,7 @@ class TopicReads:
         past_open: bool = False,
         one_record: bool = False,
         waits: bool = True,
+        wanted: Sequence[int] = (),
     ) -> list[StoredBatch]:
         """Try a read once, and return no batches if the read must be repeated.
 
@@ -414,7 +418,7 @@ class TopicReads:
             batches = self.remote.read(found, offset, size_max, is_stream=not waits)
         else:
             plan = found.log_at(offset).plan_read(offset, size_max)
-            run = plan.run_one if one_record else plan.run
+            run = partial(plan.run_one, wanted) if one_record else plan.run
             batches = await self._worker.submit(run) if plan.blocking else run()
         if is_filtered:
             aborted = Aborted(ranges, batches[0].base_offset, batches[-1].next_offset)

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from distlog import partition_of
+from distlog import NewRecord, partition_of
 from distlog.base.config_names import KEY_INDEX
 from distlog.cluster.keys import candidates, indexes, reads, runs
 from distlog.cluster.reads import topic_reads
@@ -23,6 +23,7 @@ from distlog.errors import (
 )
 from distlog.records.kafka.reading import LazyBatch
 from distlog.records.partitions import TopicPartition
+from distlog.storage.segment import Segment
 from tests.simulation.keys.keyed import (
     EAGER,
     INDEXED,
@@ -180,6 +181,30 @@ async def test_sealed_records_share_trips_to_the_worker(cluster, *, size_max, co
             await client.produce("t", bytes(3000), key=b"seals the others")
         assert await values(client, b"k") == written
         assert list(map(len, trips)) == counts
+
+
+@pytest.mark.parametrize("has_aborts", [False, True])
+@run_by(simulated, names=ONE)
+async def test_large_batch_is_read_once(cluster, *, has_aborts, monkeypatch):
+    written = [NewRecord(b"%d" % number, b"k%d" % (number % 2)) for number in range(400)]
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        async with client.producer("t") as producer:
+            await producer.produce_batch(written)
+        if has_aborts:
+            end = await open_transaction(cluster.leader().log, b"other")
+            await end(commit=False)
+        assert (await client.last_record("t", b"k0")).value == b"398"
+        offsets = []
+        read = Segment.read
+
+        def counted(segment, offset, size_max):
+            offsets.append(offset)
+            return read(segment, offset, size_max)
+
+        monkeypatch.setattr(Segment, "read", counted)
+        assert await values(client, b"k1") == [each.value for each in written[1::2]]
+        assert offsets == [1]
 
 
 @run_by(simulated, names=ONE)
