@@ -4,6 +4,7 @@ With conditions on keys, the call is TransactIf.  It becomes one command of one 
 topics must be wholly on that shard, unless it writes only one key.
 """
 
+import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -29,7 +30,7 @@ from distlog.client.transport.attempts import (
     write_error,
 )
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.placement import forget_placement, placement_of
+from distlog.client.transport.placement import forget_placement, not_reached, placement_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import NewRecord, offset_in
 from distlog.errors import (
@@ -113,13 +114,20 @@ class AtomicWrites:
         deadline = deadline or self.deadline()
         send = partial(transact, with_commit=with_commit, span=span)
         has_missed_partition = False
+        pauses = None
         while True:
             # A retry must keep its partitions, so the first attempt needs the right placement.
             shard = await self.find_shard(writes, has_offsets, deadline)
             try:
                 return await self.send_to(shard, writes, send, deadline)
-            except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
-                if isinstance(error, ShardUnavailable) or not deadline.allows():
+            except WrongShard as error:
+                pauses = pauses or self._routing.retry_pauses()
+                pause_s = pauses.next_pause_s(error)
+                if not deadline.allows(pause_s):
+                    raise not_reached(error) from None
+                await asyncio.sleep(pause_s)
+            except PartitionCountChanged:
+                if not deadline.allows():
                     raise
             except PartitionNotFound:
                 # The topic may have been created again, with fewer partitions.

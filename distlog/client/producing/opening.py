@@ -20,7 +20,7 @@ from distlog.client.producing.identities import ProducerIdentity, open_identity
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.nodes import attempt_of
-from distlog.client.transport.placement import require_served, shards_to_call
+from distlog.client.transport.placement import not_reached, require_served, shards_to_call
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
@@ -149,7 +149,7 @@ async def _fence_new_owners(
         except WrongShard as error:
             pause_s = pauses.next_pause_s(error)
             if not deadline.allows(pause_s):
-                raise
+                raise not_reached(error) from None
         else:
             return shards
         await asyncio.sleep(pause_s)

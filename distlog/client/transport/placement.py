@@ -166,7 +166,10 @@ async def at_partition[Result](
     deadline: Deadline,
     call: Callable[[Routing], Awaitable[Result]],
 ) -> Result:
-    """Return the result of `call` with the routing of a partition's shard."""
+    """Return the result of `call` with the routing of a partition's shard.
+
+    Raises the errors of `call`, but ShardUnavailable in the place of WrongShard.
+    """
     pauses = None
     while True:
         try:
@@ -178,7 +181,7 @@ async def at_partition[Result](
             pauses = pauses or routing.retry_pauses()
             pause_s = pauses.next_pause_s(error)
             if not deadline.allows(pause_s):
-                raise
+                raise not_reached(error) from None
         await asyncio.sleep(pause_s)
 
 
@@ -297,3 +300,11 @@ async def require_served(
 def not_served(topic: str, partition: int, shard: int) -> ShardUnavailable:
     """Return the error for a partition that its own shard has not described."""
     return ShardUnavailable(f"partition {partition} of {topic} is moving, or offline", 0.0, shard)
+
+
+def not_reached(redirect: WrongShard) -> ShardUnavailable:
+    """Return the error for a call whose time has run out while it followed a partition.
+
+    A program cannot choose the shard, so WrongShard would give it no remedy.
+    """
+    return not_served(redirect.topic, redirect.partition, redirect.shard)

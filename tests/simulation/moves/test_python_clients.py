@@ -10,11 +10,19 @@ from distlog import partition_of
 from distlog.client.admin import routing_of
 from distlog.client.producing import opening, pipeline
 from distlog.client.shard_admin import remove_shard
+from distlog.client.transport import placement
 from distlog.client.transport.attempts import Deadline
-from distlog.errors import OutcomeUnknown, ProducerFenced, ProducerUnknown, RecordTooLarge
+from distlog.errors import (
+    OutcomeUnknown,
+    ProducerFenced,
+    ProducerUnknown,
+    RecordTooLarge,
+    ShardUnavailable,
+)
 from distlog.server.grpc.log.produce import ProduceCalls
 from distlog.state.producers import HEAD, ProducerTable
 from distlog.state.shards.records import MovePhase
+from tests.simulation.keys.keyed import INDEXED
 from tests.simulation.moves import moving
 from tests.simulation.shards.python_clients import (
     any_client,
@@ -87,6 +95,28 @@ async def retire(shards, number):
     async with any_client(shards, 0) as admin:
         await remove_shard(routing_of(admin), number, Deadline(30))
     shards[number].kill_all()
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_redirects_until_the_timeout_are_an_outage(shards, *, monkeypatch):
+    async with any_client(shards, timeout_s=1.5) as client:
+        await client.create_topic("t", configs=INDEXED)
+        await client.produce("t", b"first", key=b"k", if_offset=-1)
+        await moving.move(shards, "t", to=1)
+        outdated = routing_of(client).shards.placements["t"]
+
+        async def ask(*_arguments):
+            return outdated._replace(asked_at=asyncio.get_running_loop().time())
+
+        monkeypatch.setattr(placement, "_ask", ask)
+        for call in (
+            lambda: client.history("t", b"k"),
+            lambda: client.produce("t", b"v", key=b"k", if_offset=0),
+            lambda: client.produce("t", b"v"),
+            lambda: anext(client.consume("t", partition=0, start=0)),
+        ):
+            with pytest.raises(ShardUnavailable, match="partition 0 of t is moving"):
+                await call()
 
 
 @each_way
