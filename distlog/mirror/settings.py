@@ -23,6 +23,7 @@ from distlog.state.configs import (
     TIMESTAMP_TYPE,
     TRIMS_FINISHED,
 )
+from distlog.state.kinds.keys import key_index_conflict
 from distlog.state.metadata.dead_letter_gaps import is_celerys
 from distlog.state.settings import TopicDefaults
 
@@ -118,11 +119,12 @@ def _equivalent(name: str, value: str) -> str | None:
 
 
 def _refusal(values: Mapping[str, str]) -> InvalidRequest | None:
+    topic = ANY_CLUSTER.defaults.configuration
     try:
-        change_of(values, ANY_CLUSTER.defaults.configuration, ANY_CLUSTER)
+        change = change_of(values, topic, ANY_CLUSTER)
     except InvalidRequest as error:
         return error
-    return None
+    return key_index_conflict(topic.settings.configs.changed(change.configs))
 
 
 def is_compacted(configs: Mapping[str, str]) -> bool:

@@ -30,6 +30,13 @@ def check_key_configs(state: State, configs: TopicConfigs) -> DistlogError | Non
         return None
     if state.level < KEYS_LEVEL:
         return level_too_low("Key indexes")
+    return key_index_conflict(configs)
+
+
+def key_index_conflict(configs: TopicConfigs) -> InvalidRequest | None:
+    """Return the refusal of a key index that another of these configs rules out."""
+    if not configs.has_key_index:
+        return None
     if configs.tiering is not None:
         problem = (
             f"does not go with {REMOTE_STORAGE}, because each start would download the topic: "

@@ -4,6 +4,7 @@ import pytest
 
 from distlog.base.config_names import KEY_INDEX
 from distlog.errors import InvalidRequest
+from distlog.state.configs import REMOTE_STORAGE, TAKES_DEAD_LETTERS
 from distlog.state.configuration import CLUSTER_ID_LENGTH
 from tests.simulation.keys.keyed import INDEXED, key_in, values
 from tests.simulation.mirror.fake_source import Stored, simulated
@@ -36,3 +37,13 @@ async def test_flag_gives_a_mirror_no_index(sites):
     await sites.run(2, configs=INDEXED)
     assert sites.count(f"--set {KEY_INDEX} is left out")
     assert KEY_INDEX not in (await sites.client.describe_topic("t")).configs
+
+
+@pytest.mark.parametrize("name", [REMOTE_STORAGE, TAKES_DEAD_LETTERS])
+@run_by(simulated)
+async def test_flag_that_excludes_the_index_stops_no_topic(sites, *, name):
+    sites.source.cluster_id = "a" * CLUSTER_ID_LENGTH
+    sites.source.create("t", 1, INDEXED).append(Stored(b"v", b"k"))
+    await sites.run(2, configs={name: "true"})
+    assert sites.count(f"--set {name}=true is left out")
+    assert await values(sites.client, b"k") == [b"v"]
