@@ -185,15 +185,10 @@ async def _settled(outcome: asyncio.Future[Any]) -> None:
         await outcome
 
 
-def check_condition_count(count: int) -> None:
-    """Raise InvalidRequest if one write has too many conditions."""
-    if count > CONDITION_COUNT_MAX:
+def _check_conditions(conditions: Sequence[KeyCondition]) -> None:
+    if len(conditions) > CONDITION_COUNT_MAX:
         problem = f"a write has at most {CONDITION_COUNT_MAX} conditions: split it"
         raise InvalidRequest("if_offset", problem)
-
-
-def _check_conditions(conditions: Sequence[KeyCondition]) -> None:
-    check_condition_count(len(conditions))
     offsets: dict[tuple[TopicPartition, bytes], int] = {}
     for name, key, offset in conditions:
         if offset < ABSENT:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.keys.conditions import check_condition_count
 from distlog.security.operations import On, Operation
 from distlog.server.common.gate import Access
 from distlog.server.grpc.handling.requests import check_count, check_topic, check_transactional_id
@@ -62,7 +61,6 @@ async def check_transact(
 async def check_transact_if(access: Access, request: log_pb2.TransactIfRequest) -> None:
     """Also check each condition as a read: its outcome shows whether and where its key exists."""
     await check_transact(access, request)
-    check_condition_count(len(request.conditions))
     numbers = {each.append for each in request.conditions}
     appends = [each for number, each in enumerate(request.appends) if number in numbers]
     await access.for_operation(Operation.READ_RECORDS).check_each(_distinct_topics(appends))
