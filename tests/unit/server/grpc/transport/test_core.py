@@ -3,8 +3,9 @@
 import asyncio
 import contextvars
 import socket
+import ssl
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import grpc
 import grpc.aio
@@ -16,13 +17,14 @@ from distlog.errors import InternalError
 from distlog.server.common.limits import MIB, ServerLimits
 from distlog.server.grpc.listen import server_options
 from distlog.server.grpc.transport import core
+from tests.support.authorities import Pki
 from tests.support.grpc_server import HEADERS, drain_calls, eventually, open_channel, refusal
 
 CALLER = contextvars.ContextVar("caller", default=b"nobody")
 
 
 @asynccontextmanager
-async def serving(handler, call_count_max=1000):
+async def serving(handler, call_count_max=1000, credentials=None):
     """Yield a server that runs `handler` for each call, a channel, and the reported bugs."""
     bugs = []
 
@@ -32,7 +34,7 @@ async def serving(handler, call_count_max=1000):
 
     options = server_options(ServerLimits())
     server = core.Server(lambda _path, _metadata: handler, options, call_count_max, report_bug)
-    async with open_channel(server.start("127.0.0.1:0", None)) as channel:
+    async with open_channel(server.start("127.0.0.1:0", credentials)) as channel:
         try:
             yield server, channel, bugs
         finally:
@@ -198,6 +200,41 @@ async def test_stop_cuts_a_client_that_does_not_read():
             # The core fills the socket within this time.  TCP gives up only after 20 s.
             async with asyncio.timeout(10):
                 await server.stop(0.2)
+
+
+async def test_request_may_arrive_with_the_end_of_the_handshake(tmp_path):
+    paths = Pki(tmp_path).node("n1", hosts=["log.example"])
+    pair = (tmp_path / "n1.key").read_bytes(), (tmp_path / "n1.pem").read_bytes()
+    context = ssl.create_default_context(cafile=paths.ca)
+    context.set_alpn_protocols(["h2"])
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
+    tls = context.wrap_bio(incoming, outgoing, server_hostname="log.example")
+    # Like nginx, this client sends its request without waiting for the server's settings.
+    client = h2.connection.H2Connection()
+    client.initiate_connection()
+    client.send_headers(1, HEADERS.items())
+    client.send_data(1, (48_000).to_bytes(5))
+    for _ in range(3):
+        client.send_data(1, bytes(16_000))
+    sizes = []
+
+    async def handler(_request, context):
+        sizes.append(len(await context.read()))
+
+    async with serving(handler, credentials=grpc.ssl_server_credentials([pair])) as (server, _, _):
+        reader, writer = await asyncio.open_connection("127.0.0.1", server._port)
+        with closing(writer):
+            while tls.version() is None:
+                try:
+                    tls.do_handshake()
+                except ssl.SSLWantReadError:
+                    writer.write(outgoing.read())
+                    assert incoming.write(await reader.read(MIB)), "the server has disconnected"
+            tls.write(client.data_to_send())
+            writer.write(outgoing.read())
+            await eventually(lambda: sizes)
+    assert sizes == [48_000]
 
 
 async def test_stop_ends_the_thread():
