@@ -20,7 +20,14 @@ OPTIONS = [
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 3_000),
 ]
-RETRIED = {"UNAVAILABLE", "ABORTED", "FAILED_PRECONDITION", "DEADLINE_EXCEEDED", "INTERNAL"}
+RETRIED = {
+    "UNAVAILABLE",
+    "CANCELLED",
+    "ABORTED",
+    "FAILED_PRECONDITION",
+    "DEADLINE_EXCEEDED",
+    "INTERNAL",
+}
 
 target = sys.argv[1]
 if len(sys.argv) > 2:

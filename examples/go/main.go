@@ -26,8 +26,8 @@ import (
 //go:embed log/v1/service-config-idempotent.json
 var serviceConfig string
 var pings = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}
-var retried = []codes.Code{codes.Unavailable, codes.Aborted, codes.FailedPrecondition,
-	codes.DeadlineExceeded, codes.Internal}
+var retried = []codes.Code{codes.Unavailable, codes.Canceled, codes.Aborted,
+	codes.FailedPrecondition, codes.DeadlineExceeded, codes.Internal}
 var toLeader = metadata.AppendToOutgoingContext(context.Background(), "distlog-route", "leader")
 var channel = connect()
 

@@ -22,7 +22,9 @@ const OPTIONS = {
   // Without this option, a new channel would reuse the old connections.
   "grpc.use_local_subchannel_pool": 1,
 };
-const RETRIED = ["UNAVAILABLE", "ABORTED", "FAILED_PRECONDITION", "DEADLINE_EXCEEDED", "INTERNAL"];
+const RETRIED = [
+  "UNAVAILABLE", "CANCELLED", "ABORTED", "FAILED_PRECONDITION", "DEADLINE_EXCEEDED", "INTERNAL",
+];
 const toLeader = new grpc.Metadata();
 toLeader.set("distlog-route", "leader");
 

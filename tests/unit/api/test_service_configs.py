@@ -38,7 +38,7 @@ class FailsOnce(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(answer) if is_ours else None
 
 
-@pytest.mark.parametrize("code", ["UNAVAILABLE", "ABORTED", "FAILED_PRECONDITION"])
+@pytest.mark.parametrize("code", ["UNAVAILABLE", "CANCELLED", "ABORTED", "FAILED_PRECONDITION"])
 @pytest.mark.parametrize(
     ("name", "repeated"),
     [
@@ -64,7 +64,8 @@ def test_only_safe_calls_are_repeated(name, repeated, code):
         finally:
             server.stop(None).wait()
     assert len(handler.attempts) == len(METHODS)
-    expected = repeated if code == "UNAVAILABLE" else repeated - READS
+    # The core of a stopping node cancels the calls that still arrive.
+    expected = repeated if code in ("UNAVAILABLE", "CANCELLED") else repeated - READS
     assert {method for method, count in handler.attempts.items() if count > 1} == expected
 
 
