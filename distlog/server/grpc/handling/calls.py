@@ -78,6 +78,10 @@ class CallStats:
             self.durations.add(duration_s)
 
 
+class _RequestMissing(Exception):
+    """The client has left before its request arrived, or sent none.  gRPC reports both alike."""
+
+
 class Calls:
     """Turns the methods of services into handlers."""
 
@@ -199,7 +203,7 @@ class Calls:
                     room = intake.room_for(rpc, context, early)
                     data = await (context.read() if room is None else room.read(context))
                     if data is grpc.aio.EOF:
-                        raise InvalidRequest("request", "is missing")
+                        raise _RequestMissing
                     began_at = self._now()
                 request = None if request_class is None else parse(request_class, data)
                 handle = handler
@@ -237,6 +241,10 @@ class Calls:
             except grpc.aio.BaseError:
                 # The client has left.
                 raise asyncio.CancelledError from None
+            except _RequestMissing:
+                # Almost always the client has left, so the call counts as cancelled.
+                status = status_of(InvalidRequest("request", "is missing"))
+                await context.abort(status.code, status.text, status.trailers)
             except Exception as error:
                 refusal = self._refusal_of(error, rpc.name, context)
                 code = CODES[type(refusal)].name

@@ -1,4 +1,4 @@
-"""A node counts the fields of a large request before it parses them."""
+"""A node counts the fields of a large request before it parses them, and needs a request."""
 
 import pytest
 
@@ -7,6 +7,8 @@ from distlog.errors import InvalidRequest
 from distlog.records.block import VIEW_SIZE_MIN
 from distlog.server.grpc.handling.requests import FIELD_COUNT_MAX, parse
 from distlog.server.grpc.log.produce_streams import parse_request
+from tests.support.grpc_server import Serving, eventually, refusal, serve
+from tests.support.running import run_by
 
 HEADER = log_pb2.ProduceRequest(headers=[log_pb2.Header(name="h")]).SerializeToString()
 
@@ -60,3 +62,16 @@ def test_small_and_large_requests_lose_only_their_block(size: int) -> None:
     assert parse_request(data) == (log_pb2.ProduceBatchRequest(topic="t"), block)
     with pytest.raises(InvalidRequest, match=r"is not a log\.v1\.ProduceBatchRequest"):
         parse_request(data[:-1])
+
+
+@run_by(serve)
+async def test_call_without_a_request_counts_as_cancelled(server: Serving) -> None:
+    calls = server.listener.calls
+    produce = server.channel.stream_stream("/log.v1.Log/Produce")
+    cancelled = produce()
+    await eventually(lambda: calls.running_count)
+    cancelled.cancel()
+    await eventually(lambda: not calls.running_count)
+    assert (await refusal(produce(iter(())).read())).error.field == "request"
+    assert +calls.ended["log.v1.Log.Produce"].codes == {"CANCELLED": 2}
+    assert not calls.refused
