@@ -151,3 +151,16 @@ async def test_start_beyond_the_log_raises_with_any_end(shards):
             assert await read_all(client, "t", start={0: 2, 1: 2}, end=end) == []
         with pytest.raises(PartitionNotFound):
             await read_all(client, "t", start={0: 2, 1: 2, 2: 7}, end="latest")
+
+
+@two_shards
+async def test_end_beyond_the_log_is_no_outage(shards):
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t", partition_count=2, shards="all")
+        for partition in (0, 1):
+            await client.produce("t", b"v", partition=partition)
+            options = {"partition": partition, "end": 3, "outage_timeout_s": 1}
+            async with client.consume("t", record_timeout_s=0.5, **options) as consumer:
+                assert (await anext(consumer)).offset == 0
+                with pytest.raises(InvalidRequest, match=r"3 is beyond .* high watermark is 1"):
+                    await anext(consumer)
