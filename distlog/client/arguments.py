@@ -287,10 +287,23 @@ def partition_number(key: object) -> int:
     return whole_number("partition", key)
 
 
+def condition_offset(name: str, value: object) -> int | None:
+    """Return the offset that a write expects, if any.  Raises TypeError and InvalidRequest."""
+    _check_no_bool(name, value)
+    return optional_number(name, value)
+
+
+def _check_no_bool(name: str, value: object) -> None:
+    """Raise TypeError for a bool, which would not turn a condition on or off, but mean 1 or 0."""
+    if isinstance(value, bool):
+        raise TypeError(f"{name} must be a whole number or None, not {value}")
+
+
 def key_offset(if_offset: object, key: bytes | None) -> int | None:
     """Return the argument `if_offset` of a record.  Raises TypeError and InvalidRequest."""
     if if_offset is None:
         return None
+    _check_no_bool("if_offset", if_offset)
     number = _index("if_offset", if_offset)
     if not -1 <= number <= NUMBER_MAX >> 1:
         raise InvalidRequest("if_offset", f"must be an offset, or -1 for a new key, not {number}")

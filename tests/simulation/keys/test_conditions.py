@@ -66,6 +66,24 @@ async def test_condition_names_the_keys_last_record(cluster):
 
 
 @run_by(simulated, names=ONE)
+async def test_bool_is_no_condition(cluster):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED, cleanup_policy="compact")
+        await client.produce("t", b"v", key=b"k")
+        for name in "if_offset", "expected_offset":
+            with pytest.raises(TypeError, match=f"{name} must be a whole number"):
+                await client.produce("t", b"v", key=b"k", **{name: False})
+            with pytest.raises(TypeError, match=f"{name} must be a whole number"):
+                async with client.transaction() as transaction:
+                    transaction.produce("t", b"v", key=b"k", **{name: True})
+        async with client.table("t") as table:
+            with pytest.raises(TypeError, match="if_offset"):
+                await table.put(b"k", b"v", if_offset=False)
+            with pytest.raises(TypeError, match="if_offset"):
+                await table.delete(b"k", if_offset=False)
+
+
+@run_by(simulated, names=ONE)
 async def test_transaction_needs_all_its_conditions(cluster):
     async def write(*conditions):
         async with client.transaction() as writes:
