@@ -8,6 +8,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.levels import LETTERS_PER_TOPIC_LEVEL
+from distlog.client.consuming.job import WorkerSettings
 from distlog.errors import InvalidRequest
 from distlog.security.policy import Denial, Permission
 from distlog.server.common import findings
@@ -85,6 +86,23 @@ async def test_named_topic_takes_all_letters(cluster, *, name):
         await fill(client)
         await reject_all(client)
         assert await letters(client) == {"t.dead": [], "u.dead": [], name: [b"t", b"u"]}
+
+
+@pytest.mark.parametrize("first", [["t"], BOTH], ids=["adds a topic", "adds none"])
+@pytest.mark.parametrize("topics", [BOTH, ["u", "t"]], ids=["same order", "other order"])
+@run_by(simulated, ONE)
+async def test_worker_of_the_last_release_keeps_letters_apart(cluster, *, first, topics):
+    async with client_of(cluster) as client:
+        for topic in BOTH:
+            await client.create_topic(topic)
+        await reject_all(client, first)
+        await fill(client)
+        # Such a worker sends all settings, and marks none as a default.
+        settings = WorkerSettings.of(
+            topics, "q", {}, timeout_s=1, outage_timeout_s=1, is_embedded=False
+        )
+        await reject_all(client, topics, configs=settings.queue_configs())
+        assert await letters(client) == APART
 
 
 @run_by(simulated, ONE)

@@ -7,6 +7,8 @@ A queue has one set of settings for all its topics.  If a worker's settings diff
     it lacks some topics, and adds none        the queue keeps its settings; the worker is warned
 
 A setting that the worker's program has not chosen counts only where the queue has no value.
+A worker of 0.11.0 marks no setting as a default.  Its TOPIC.dead counts as one if the queue has
+dead letters per topic.  Otherwise the readers of that topic would see the jobs of all topics.
 
 A worker that names the dead-letter topic "" lets its queue discard failed jobs.  Nothing else does:
 programs copy whole settings, so "" in an administrator's call only removes the topic.
@@ -18,7 +20,7 @@ not get, it is refused.  A worker can neither pause nor resume its queue.
 import contextlib
 import logging
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.derived_topics import own_dead_letters
@@ -78,6 +80,12 @@ class WorkerOffer:
         """Whether the worker's dead-letter topic is the TOPIC.dead of its first topic."""
         return self.configs.get(DEAD_LETTER_TOPIC) == own_dead_letters(self.topics[0])
 
+    def as_read_by(self, present: Mapping[str, str]) -> WorkerOffer:
+        """Return the offer for a queue with these settings, with an unmarked default marked."""
+        if present.get(LETTERS_PER_TOPIC) and self.has_own_dead_letters and not self.defaults:
+            return replace(self, defaults={DEAD_LETTER_TOPIC})
+        return self
+
     def changes(self, present: Mapping[str, str]) -> dict[str, str]:
         """Return the settings, without the defaults for which the queue has a value."""
         kept = present.keys() & self.defaults
@@ -91,7 +99,7 @@ def check_default_dead_letters(
 
     Raises NotAuthorized unless the worker may write to them.
     """
-    if DEAD_LETTER_TOPIC not in offer.defaults:
+    if DEAD_LETTER_TOPIC not in offer.as_read_by(configs).defaults:
         return []
     needed = []
     for topic in offer.topics:
@@ -123,7 +131,7 @@ def _is_per_topic(
 
 
 async def offer_configs(
-    log: ReplicatedLog, access: Access, producing: Access, offer: WorkerOffer
+    log: ReplicatedLog, access: Access, producing: Access, sent: WorkerOffer
 ) -> None:
     """Create a queue or change its settings, unless that would affect jobs of other topics.
 
@@ -131,11 +139,12 @@ async def offer_configs(
     errors of a write.
     """
     admin = log.queue_admin
-    name = offer.queue
-    topics = offer.topics
-    await log.queues_across_shards.check_order(name, offer.configs)
+    name = sent.queue
+    topics = sent.topics
+    await log.queues_across_shards.check_order(name, sent.configs)
     await admin.await_changes(name)
     present = admin.configs(name) or {}
+    offer = sent.as_read_by(present)
     configs = offer.changes(present)
     resulting = _resulting_configs(log, offer)
     targets = check_default_dead_letters(producing, offer, resulting)
@@ -155,6 +164,9 @@ async def offer_configs(
         written = dead_letter_topics(resulting, [*known, *topics])
         if not set(written).isdisjoint(topics):
             raise InvalidRequest("dead_letters", "must not be a topic of the jobs")
+        if offer != sent:
+            # Such a worker creates only the dead-letter topic that it names.
+            await provide_dead_letters(log, access, name, topics)
     elif offer.named_dead_letters:
         targets = [offer.named_dead_letters]
     for target in targets:
@@ -202,7 +214,7 @@ def warn_of_conflicts(log: ReplicatedLog, offer: WorkerOffer) -> str:
 
 def _conflicts(present: Mapping[str, str], offer: WorkerOffer) -> dict[str, str]:
     """Return the queue's value of each setting whose meaning the offer would change."""
-    configs = offer.changes(present)
+    configs = offer.as_read_by(present).changes(present)
     # The stored name may be that of another topic's dead letters.
     topic = offer.topics[0] if len(offer.topics) == 1 else "TOPIC"
     present = {**present, DEAD_LETTER_TOPIC: dead_letter_topic_of(present, topic)}
