@@ -218,6 +218,8 @@ async def test_default_worker_needs_the_dead_letters_of_each_topic(server: Secur
     assert (await Stream(server).join(**both)).resource == "secret.dead"
     assert (await Stream(server).join(**default_join(["default"]))).HasField("confirmation")
     assert (await Stream(server).join(topics=["secret"], configs={})).resource == "secret.dead"
+    unmarked = both | {"default_configs": []}
+    assert (await Stream(server).join(**unmarked)).resource == "secret.dead"
 
     # A worker that must write no jobs still writes their dead letters.
     rules += [Permission("worker", "secret*", "produce"), Denial("worker", "secret", "produce")]
@@ -226,7 +228,8 @@ async def test_default_worker_needs_the_dead_letters_of_each_topic(server: Secur
     assert (await stream.join(**both)).HasField("confirmation")
     server.node.put_rules(rules[:-2])
     assert (await stream.read()).resource == "secret.dead"
-    assert (await Stream(server).join(**both, is_rejoin=True)).resource == "secret.dead"
+    for join in both, unmarked:
+        assert (await Stream(server).join(**join, is_rejoin=True)).resource == "secret.dead"
 
 
 @run_by(serve)
