@@ -16,6 +16,8 @@ RECHECK_S = 0.25
 SILENCE_CHECK_COUNT = 8
 # A node sends two heartbeats in each timeout, so one is missing after this part of the timeout.
 HEARTBEAT_MISSING_PART = 0.55
+# A batch is quick if it arrives within this part of the timeout.
+QUICK_BATCH_PART = 1 / 8
 
 
 class LineTimeout:
@@ -155,7 +157,8 @@ class BatchGrace:
 
     Heartbeats wait behind a batch.  If a proxy hides that the line is slow, a slow batch thus looks
     like a frozen node.  So the reader leaves the first time, and then doubles its wait with each
-    attempt.  The grace ends when heartbeats are on time again.
+    attempt.  The grace ends when heartbeats are on time again.  It also ends if the next stream
+    brings the missing batch quickly, because then the node was at fault, and not the line.
 
     Runs of many partitions can be slow together where single batches arrive in time.  So a stream
     that times out right after its first heartbeat also ends the use of runs.  A frozen node hardly
@@ -186,6 +189,9 @@ class BatchGrace:
         self._heartbeat_count = 0
 
     def note_batch(self) -> None:
+        is_quick = _now() - self._progress_at < QUICK_BATCH_PART * self._timeout_s
+        if is_quick and not self._has_batch:
+            self._grace_s = 0.0
         self._has_batch = True
         self._progress_at = _now()
 

@@ -72,7 +72,12 @@ class Clients(ExitStack):
                     thread.result()
             return condition()
 
-        wait(holds, what)
+        try:
+            wait(holds, what)
+        except AssertionError as error:
+            error.add_note(f"{self._written_count} records written, {len(self._consumed)} read")
+            error.add_note(f"the log has {self._writer.describe_topic(self._topic).high_watermark}")
+            raise
 
     def await_progress(self, state):
         """Wait for a record and a task that have not been sent yet."""

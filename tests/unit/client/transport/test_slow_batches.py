@@ -77,6 +77,19 @@ async def test_timely_heartbeats_end_the_grace(*, grace, before):
 
 
 @run_by(on_virtual_time)
+async def test_nodes_that_freeze_in_turn_earn_no_grace(*, grace):
+    waits_s = [await silence_s(grace, batch(0.1), FREEZE) for _ in range(4)]
+    assert waits_s == [8, 8, 8, 8]
+
+
+@run_by(on_virtual_time)
+async def test_quick_batch_after_a_slow_one_keeps_the_grace(*, grace):
+    for _ in range(2):
+        await silence_s(grace, batch(19))
+    assert await silence_s(grace, batch(19), batch(0.1), batch(19)) == math.inf
+
+
+@run_by(on_virtual_time)
 async def test_only_a_stream_that_is_slow_at_once_ends_runs(*, grace):
     await silence_s(grace, HEARTBEAT, FREEZE)
     assert grace.allows_runs
