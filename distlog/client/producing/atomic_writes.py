@@ -4,7 +4,6 @@ With conditions on keys, the call is TransactIf.  It becomes one command of one 
 topics must be wholly on that shard, unless it writes only one key.
 """
 
-import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -30,7 +29,7 @@ from distlog.client.transport.attempts import (
     write_error,
 )
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.placement import forget_placement, not_reached, placement_of
+from distlog.client.transport.placement import forget_placement, pause_after_redirect, placement_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import NewRecord, offset_in
 from distlog.errors import (
@@ -122,10 +121,7 @@ class AtomicWrites:
                 return await self.send_to(shard, writes, send, deadline)
             except WrongShard as error:
                 pauses = pauses or self._routing.retry_pauses()
-                pause_s = pauses.next_pause_s(error)
-                if not deadline.allows(pause_s):
-                    raise not_reached(error) from None
-                await asyncio.sleep(pause_s)
+                await pause_after_redirect(error, pauses, deadline)
             except PartitionCountChanged:
                 if not deadline.allows():
                     raise

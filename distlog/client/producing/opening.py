@@ -20,7 +20,7 @@ from distlog.client.producing.identities import ProducerIdentity, open_identity
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.nodes import attempt_of
-from distlog.client.transport.placement import not_reached, require_served, shards_to_call
+from distlog.client.transport.placement import pause_after_redirect, require_served, shards_to_call
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
@@ -147,12 +147,9 @@ async def _fence_new_owners(
                 with contextlib.suppress(NotAuthorized, TopicNotFound):
                     await require_served(routing.of_shard(shard), topic, used, deadline)
         except WrongShard as error:
-            pause_s = pauses.next_pause_s(error)
-            if not deadline.allows(pause_s):
-                raise not_reached(error) from None
+            await pause_after_redirect(error, pauses, deadline)
         else:
             return shards
-        await asyncio.sleep(pause_s)
         shards = await _shards_of(routing, topic, partition, deadline)
         for shard in sorted(set(shards)):
             await admit(routing.of_shard(shard), identity.producer_id, identity.epoch, deadline)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.transport import retries
-from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.attempts import Deadline, RetryPauses
 from distlog.client.transport.nodes import RemoteNode, attempt_of
 from distlog.client.transport.responses import partition_range_of
 from distlog.client.transport.routing import Routing
@@ -179,10 +179,17 @@ async def at_partition[Result](
             if isinstance(error, ShardUnavailable):
                 raise
             pauses = pauses or routing.retry_pauses()
-            pause_s = pauses.next_pause_s(error)
-            if not deadline.allows(pause_s):
-                raise not_reached(error) from None
-        await asyncio.sleep(pause_s)
+            await pause_after_redirect(error, pauses, deadline)
+
+
+async def pause_after_redirect(
+    redirect: WrongShard, pauses: RetryPauses, deadline: Deadline
+) -> None:
+    """Wait before the next attempt.  Raises ShardUnavailable if the deadline allows none."""
+    pause_s = pauses.next_pause_s(redirect)
+    if not deadline.allows(pause_s):
+        raise not_reached(redirect) from None
+    await asyncio.sleep(pause_s)
 
 
 async def read_partition[Result](
