@@ -302,7 +302,6 @@ class TopicReads:
         consistency: Consistency = Consistency.LINEARIZABLE,
         uncommitted: bool = False,
         waits: bool = True,
-        one_record: bool = False,
         wanted: Sequence[int] = (),
         past_open: bool = False,
     ) -> list[StoredBatch]:
@@ -316,8 +315,8 @@ class TopicReads:
                 not exist yet.
             uncommitted: Return aborted batches too.  Otherwise control batches replace them.
             waits: Wait for the object store.  Otherwise a read that needs it raises Downloading.
-            one_record: Only the record at `offset` is needed, so its batch may be cut to it.
-            wanted: With `one_record`: see `Segment.read_one`.
+            wanted: The few offsets that the caller needs, from `offset` on.  With them, the first
+                batch may be cut to the record at `offset`.
             past_open: Go beyond the stable offset, and so return open transactions too.
 
         Raises OffsetOutOfRange, TopicNotFound, CorruptBatch, ObjectStoreFailed, and NoLeader if no
@@ -331,7 +330,7 @@ class TopicReads:
         while True:
             try:
                 batches = await self._read(
-                    partition, offset, size_max, uncommitted, past_open, one_record, waits, wanted
+                    partition, offset, size_max, uncommitted, past_open, waits, wanted
                 )
                 if batches:
                     self.served.add(batches)
@@ -360,7 +359,6 @@ class TopicReads:
             offsets[0],
             size_max=0,
             consistency=Consistency.LOCAL,
-            one_record=True,
             wanted=tuple(offsets),
             past_open=True,
         )
@@ -396,7 +394,6 @@ class TopicReads:
         size_max: int,
         uncommitted: bool,
         past_open: bool = False,
-        one_record: bool = False,
         waits: bool = True,
         wanted: Sequence[int] = (),
     ) -> list[StoredBatch]:
@@ -418,7 +415,7 @@ class TopicReads:
             batches = self.remote.read(found, offset, size_max, is_stream=not waits)
         else:
             plan = found.log_at(offset).plan_read(offset, size_max)
-            run = partial(plan.run_one, wanted) if one_record else plan.run
+            run = partial(plan.run_one, wanted) if wanted else plan.run
             batches = await self._worker.submit(run) if plan.blocking else run()
         if is_filtered:
             aborted = Aborted(ranges, batches[0].base_offset, batches[-1].next_offset)

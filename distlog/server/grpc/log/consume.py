@@ -123,7 +123,11 @@ class ConsumeCalls:
         self, name: TopicPartition, request: log_pb2.ConsumeRequest, consistency: Consistency
     ) -> log_pb2.ConsumeResponse:
         batch, *_ = await self._log.reads.read(
-            name, request.offset, size_max=ONE_BATCH, consistency=consistency, one_record=True
+            name,
+            request.offset,
+            size_max=ONE_BATCH,
+            consistency=consistency,
+            wanted=(request.offset,),
         )
         # A node that lags may have learned of the topic only during the read.
         check_single_partition(self._log, request)
