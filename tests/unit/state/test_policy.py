@@ -18,6 +18,7 @@ from distlog.state.commands import (
     encode_entry,
 )
 from distlog.state.results import PolicyChanged
+from tests.support.controller_states import controller_at
 from tests.support.states import Replica
 
 ROOT = Permission("root", "*", "*")
@@ -61,6 +62,16 @@ def test_only_opening_ends_protection() -> None:
     opened = replica.apply(change(may_open=True), change(may_open=True))
     assert opened == [PolicyChanged(0, 0, 0)] * 2
     assert not replica.machine.is_protected
+
+
+def test_opening_announces_the_rules_before_the_protection() -> None:
+    controller = controller_at(PROTECTION_LEVEL)
+    controller.apply(change(ROOT), Protect())
+    state = controller.machine
+    announced = []
+    state.shards.progressed.append(lambda: announced.append((state.policy, state.is_protected)))
+    controller.apply(change(removed=(ROOT,), may_open=True))
+    assert announced == [(NO_POLICY, True), (NO_POLICY, False)]
 
 
 def test_listener_hears_only_real_changes() -> None:
