@@ -1,7 +1,7 @@
 """NumPy, imported at its first use, for the modules that clients share with nodes.
 
-The import would take a quarter of a short command's time, and a client needs NumPy only for large
-Kafka batches and long reads.  A node does not wait for it later, because its storage imports NumPy
+The import would take a quarter of a short command's time, and a client needs NumPy only for
+compression and long reads.  A node does not wait for it later, because its storage imports NumPy
 directly.
 """
 
@@ -10,7 +10,7 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-__all__ = ["import_numpy_if_due", "is_numpy_loaded", "note_missed_saving", "np"]
+__all__ = ["import_numpy", "import_numpy_if_due", "is_numpy_loaded", "note_missed_saving", "np"]
 
 # The import takes about this long.
 IMPORT_S = 0.1
@@ -60,13 +60,19 @@ def note_missed_saving(saving_s: float) -> None:
 
 
 def import_numpy_if_due() -> None:
-    """Import NumPy once the missed savings add up to the cost of the import.
+    """Call `import_numpy` once the missed savings add up to the cost of the import."""
+    if _missed_s >= IMPORT_S:
+        import_numpy()
+
+
+def import_numpy() -> None:
+    """Import NumPy, and wait for it.
 
     Call this only in the program's thread, or while the program waits.  Code that runs meanwhile
     can find half a module in `sys.modules`, and its own import of a part of NumPy can fail.
     """
     global _thread
-    if _missed_s < IMPORT_S or _thread is not None or is_numpy_loaded():
+    if _thread is not None or is_numpy_loaded():
         return
     # No signal handler runs in another thread.  After Ctrl-C, the import could not be repeated.
     thread = threading.Thread(target=lambda: np.ndarray, name="distlog-import", daemon=False)

@@ -36,6 +36,8 @@ import sys, distlog
 
 with distlog.SyncClient(sys.argv[1]) as client:
     with client.producer(compression="zstd") as producer:
+        # The client's thread compresses while the program runs on, so it must import nothing.
+        assert "numpy" in sys.modules
         producer.produce_batch([b"%d" % number for number in range(1000)])
 """
 LONG_READER = """
@@ -63,6 +65,20 @@ with distlog.SyncClient(sys.argv[1]) as client:
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3
     assert list(client.consume("long", end="latest")) == first
 """
+FOLLOWING_TABLE = """
+import sys, distlog
+
+with distlog.SyncClient(sys.argv[1]) as client:
+    client.create_topic("followed")
+    table = client.table("followed")
+    changes = table.changes()
+    # A tombstone makes this a Kafka batch, which the table decodes in the client's thread.
+    with client.transaction() as transaction:
+        for number in range(1000):
+            transaction.produce("followed", b"v" if number else None, key=b"%d" % number)
+    while next(changes).key != b"999":
+        pass
+"""
 LINES = [f"{number:0100}\n" for number in range(2000)]
 
 
@@ -88,6 +104,7 @@ def test_only_large_batches_load_a_slow_library(make_cluster: MakeCluster) -> No
     assert run(*consume, "--last", "2") == ("".join(LINES[-2:]), set())
     assert run("-c", COMPRESSING_SENDER, address) == ("", {"numpy"})
     assert run(*consume, "--last", "2") == ("998\n999\n", set())
+    assert run("-c", FOLLOWING_TABLE, address) == ("", set())
     for reader in "consumer", "group", "table":
         assert run("-c", LONG_READER, address, reader) == ("", {"numpy"})
 
