@@ -119,6 +119,25 @@ async def test_redirects_until_the_timeout_are_an_outage(shards, *, monkeypatch)
                 await call()
 
 
+@run_by(sharded, 2, node_count=1)
+async def test_redirects_of_a_record_in_doubt_are_an_outage(shards, *, monkeypatch):
+    async with any_client(shards) as client:
+        await client.create_topic("t")
+        producer = await client.producer("t", delivery_timeout_s=30, stop_on_failure=True)
+        outdated = routing_of(client).shards.placements["t"]
+
+        async def ask(*_arguments):
+            return outdated._replace(asked_at=asyncio.get_running_loop().time())
+
+        async def write():
+            await (await producer.produce(b"in doubt"))
+
+        monkeypatch.setattr(placement, "_ask", ask)
+        with pytest.raises(OutcomeUnknown, match="partition 0 of t is moving"):
+            await in_doubt_during(moving.move(shards, "t", to=1), write())
+        assert isinstance(producer.failure, ShardUnavailable)
+
+
 @each_way
 @run_by(sharded, 1, node_count=1)
 async def test_write_in_doubt_is_stored_once(shards, *, way):
