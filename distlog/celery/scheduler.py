@@ -22,6 +22,7 @@ import msgspec
 from amqp.exceptions import RecoverableConnectionError
 from celery import beat
 from celery.exceptions import ImproperlyConfigured
+from celery.schedules import crontab
 from celery.utils.time import maybe_make_aware
 from kombu.exceptions import OperationalError
 
@@ -118,6 +119,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         next_s = float(self.max_interval if given_s is None else given_s)
         if not is_due:
             return next_s
+        if next_s == 0 and isinstance(entry.schedule, crontab):
+            # When summer time ends, Celery takes a later minute of the repeated hour for the past.
+            # A run before the crontab's last minute in that hour would be repeated without a pause.
+            return RETRY_PAUSE_S
         if self._lease(entry, seen, self._lease_s(next_s)):
             now = maybe_make_aware(entry.default_now())
             run = self._run(entry, seen, self._text(now))

@@ -24,6 +24,14 @@ class Killed(BaseException):
     """Ends a beat between its lease and its send."""
 
 
+class WithoutEndlessRuns:
+    """Keeps an original scheduler from repeating a crontab's run when summer time ends."""
+
+    def is_due(self, entry):
+        is_due, next_s = super().is_due(entry)
+        return (False, 1) if is_due and next_s == 0 else (is_due, next_s)
+
+
 class Beats(contextlib.ExitStack):
     """The beats of one app.  `start` returns a new scheduler."""
 

@@ -15,7 +15,7 @@ from django.conf import settings
 from django.core.management import call_command
 from django.utils.timezone import now
 
-from tests.support.beat_comparison import INTERVALS_S, Beats, runs_of
+from tests.support.beat_comparison import INTERVALS_S, Beats, WithoutEndlessRuns, runs_of
 
 settings.configure(
     INSTALLED_APPS=["django_celery_beat"],
@@ -35,7 +35,7 @@ OF_APP = {
 NAMES = [*OF_APP, "a", "b", "c"]
 
 
-class Original(schedulers.DatabaseScheduler):
+class Original(WithoutEndlessRuns, schedulers.DatabaseScheduler):
     def apply_entry(self, entry, producer=None):
         super().apply_entry(entry, producer)
         # An intended difference: the original disables a one-off row up to five minutes later.

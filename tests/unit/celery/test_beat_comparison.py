@@ -8,12 +8,16 @@ from celery.schedules import crontab
 
 from distlog import SyncClient
 from distlog.celery.scheduler import Scheduler
-from tests.support.beat_comparison import INTERVALS_S, Beats, runs_of
+from tests.support.beat_comparison import INTERVALS_S, Beats, WithoutEndlessRuns, runs_of
 from tests.system.celery.project import disconnect
 
 pytestmark = pytest.mark.slow
 
 CRONTABS = [("*/15", "*"), ("0", "*"), ("30", "2"), ("5", "1-4"), ("0", "9")]
+
+
+class Original(WithoutEndlessRuns, beat.PersistentScheduler):
+    pass
 
 
 def story(seed, url, start, count):
@@ -48,7 +52,7 @@ def story(seed, url, start, count):
 @pytest.mark.seeds(40, sample=1)
 def test_same_runs_as_celery(seed, tmp_path, distlog, distlog_broker_url):
     def original(app):
-        return beat.PersistentScheduler(app, schedule_filename=str(tmp_path / "schedule"))
+        return Original(app, schedule_filename=str(tmp_path / "schedule"))
 
     expected = story(seed, "memory://", original, 1)
     assert story(seed, distlog_broker_url, Scheduler, 3) == expected

@@ -266,6 +266,27 @@ def test_summer_time_changes_as_with_one_beat(beats, day):
     assert set(expected) == set(times)
 
 
+@pytest.mark.parametrize(
+    ("started_at", "when", "expected"),
+    [
+        ("00:00", crontab(30, 2), ["01:30"]),
+        ("00:00", crontab("*/15"), ["01:45", "02:00", "02:15"]),
+        ("01:10", crontab(30, 2), ["01:30"]),
+        ("01:10", crontab(), ["01:59", *(f"02:{minute:02}" for minute in range(20))]),
+    ],
+)
+def test_crontab_is_not_repeated_when_summer_time_ends(beats, started_at, when, expected):
+    """The times are UTC.  Berlin's clocks show 02:00 at 00:00, and again at 01:00."""
+    beats.now = datetime.fromisoformat(f"2026-10-25T{started_at}Z")
+    scheduler = beats.start({"report": {"task": "report", "schedule": when}})
+    beats.now = datetime.fromisoformat("2026-10-25T01:10Z")
+    times = []
+    for _ in range(69):
+        beats.run(scheduler, minutes=1)
+        times += [f"{beats.now:%H:%M}"] * (len(beats.sent()) - len(times))
+    assert times == expected
+
+
 def test_entry_keeps_its_own_zone(beats):
     tokyo = ZoneInfo("Asia/Tokyo")
     morning = crontab(0, 9, nowfun=lambda: beats.now.astimezone(tokyo))
