@@ -53,6 +53,10 @@ with distlog.SyncClient(sys.argv[1]) as client:
     lazy_numpy.IMPORT_S = 0
     if sys.argv[2] == "table":
         assert client.table("long")[b"k"] == b"999"
+    elif sys.argv[2] == "filter":
+        # Only a Kafka batch filters its records one by one.
+        batch = next(client.consume("followed").batches()).within(range(1 << 62))
+        assert next(batch.records()).key == b"0"
     elif sys.argv[2] == "group":
         with client.consume("long", group="long") as records:
             assert records.take(1) == first[:1]
@@ -105,7 +109,7 @@ def test_only_large_batches_load_a_slow_library(make_cluster: MakeCluster) -> No
     assert run("-c", COMPRESSING_SENDER, address) == ("", {"numpy"})
     assert run(*consume, "--last", "2") == ("998\n999\n", set())
     assert run("-c", FOLLOWING_TABLE, address) == ("", set())
-    for reader in "consumer", "group", "table":
+    for reader in "consumer", "filter", "group", "table":
         assert run("-c", LONG_READER, address, reader) == ("", {"numpy"})
 
 
