@@ -117,12 +117,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             logger.exception("cannot tell when an entry is due name=%r", entry.name)
             return float(self.max_interval)
         next_s = float(self.max_interval if given_s is None else given_s)
-        if not is_due:
-            return next_s
         if next_s == 0 and isinstance(entry.schedule, crontab):
             # When summer time ends, Celery takes a later minute of the repeated hour for the past.
             # A run before the crontab's last minute in that hour would be repeated without a pause.
             return RETRY_PAUSE_S
+        if not is_due:
+            return next_s
         if self._lease(entry, seen, self._lease_s(next_s)):
             now = maybe_make_aware(entry.default_now())
             run = self._run(entry, seen, self._text(now))

@@ -287,6 +287,15 @@ def test_crontab_is_not_repeated_when_summer_time_ends(beats, started_at, when, 
     assert times == expected
 
 
+def test_beat_sleeps_past_a_deadline_when_summer_time_ends(beats):
+    beats.app.conf.beat_cron_starting_deadline = 2700
+    beats.now = datetime.fromisoformat("2026-10-25T00:00Z")
+    scheduler = beats.start({"report": {"task": "report", "schedule": crontab(30, 2)}})
+    beats.now = datetime.fromisoformat("2026-10-25T01:20Z")
+    assert scheduler.tick() > 0
+    assert not beats.sent()
+
+
 def test_entry_keeps_its_own_zone(beats):
     tokyo = ZoneInfo("Asia/Tokyo")
     morning = crontab(0, 9, nowfun=lambda: beats.now.astimezone(tokyo))
