@@ -95,7 +95,7 @@ def run(*arguments: str, text: str = "") -> tuple[str, set[str]]:
     return done.stdout, imported & SLOW
 
 
-def test_only_large_batches_load_a_slow_library(make_cluster: MakeCluster) -> None:
+def test_only_compression_and_long_reads_load_numpy(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(["n1"])
     cluster.start()
     asyncio.run(cluster.leader())
