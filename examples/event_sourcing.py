@@ -1,30 +1,59 @@
 """Accounts as streams of events: a command, a transfer, a snapshot and a projection."""
 
 import sqlite3
+from contextlib import suppress
+from typing import NamedTuple
 
-from distlog import SyncClient
-from distlog.errors import KeyChanged
+from distlog import Record, SyncClient
+from distlog.errors import KeyChanged, OffsetOutOfRange
 
 INDEXED = {"distlog.key.index.enable": "true"}
 
 
-def load(log: SyncClient, account: str) -> tuple[int, int]:
-    """Return the balance, and the offset of the last event; -1 for a new account."""
-    snapshot = log.last_record("snapshots", account.encode())
-    balance, last = map(int, snapshot.value.split()) if snapshot and snapshot.value else (0, -1)
-    for event in log.history("accounts", account.encode(), start=last + 1):
-        balance += int(event.value)
-        last = event.offset
-    return balance, last
+class State(NamedTuple):
+    """An account's balance, with the offset and the timestamp of its last event."""
+
+    balance: int = 0
+    offset: int = -1
+    time_ms: int = -1
+
+
+def events_after(log: SyncClient, key: bytes, offset: int, time_ms: int) -> list[Record] | None:
+    """Return a key's events after the given one; None if the cluster has lost that one."""
+    with suppress(OffsetOutOfRange):
+        events = log.history("accounts", key, start=offset)
+        # After a failover or a restore, a new event can have the offset of a lost one.
+        if events and events[0].offset == offset and events[0].timestamp_ms == time_ms:
+            return events[1:]
+    return None
+
+
+def replay(state: State, events: list[Record]) -> State:
+    for event in events:
+        state = State(state.balance + int(event.value), event.offset, event.timestamp_ms)
+    return state
+
+
+def load(log: SyncClient, account: str) -> State:
+    key = account.encode()
+    snapshot = log.last_record("snapshots", key)
+    if snapshot and snapshot.value:
+        state = State(*map(int, snapshot.value.split()))
+        events = events_after(log, key, state.offset, state.time_ms)
+        if events is not None:
+            return replay(state, events)
+    return replay(State(), log.history("accounts", key))
 
 
 def save_snapshot(log: SyncClient, account: str) -> None:
-    log.produce("snapshots", b"%d %d" % load(log, account), key=account.encode())
+    state = load(log, account)
+    if state.offset != -1:
+        log.produce("snapshots", b"%d %d %d" % state, key=account.encode())
 
 
 def withdraw(log: SyncClient, account: str, amount: int) -> bool:
     while True:
-        balance, last = load(log, account)
+        balance, last, _ = load(log, account)
         if balance < amount:
             return False
         try:
@@ -36,7 +65,7 @@ def withdraw(log: SyncClient, account: str, amount: int) -> bool:
 
 def transfer(log: SyncClient, payer: str, payee: str, amount: int) -> bool:
     while True:
-        balance, last = load(log, payer)
+        balance, last, _ = load(log, payer)
         if balance < amount:
             return False
         try:
@@ -51,8 +80,13 @@ def transfer(log: SyncClient, payer: str, payee: str, amount: int) -> bool:
 def project(log: SyncClient, database: sqlite3.Connection) -> None:
     """Add the new events to a table of balances, each exactly once."""
     database.execute("CREATE TABLE IF NOT EXISTS balances (account PRIMARY KEY, balance)")
-    database.execute("CREATE TABLE IF NOT EXISTS positions (partition PRIMARY KEY, next_offset)")
-    start = dict(database.execute("SELECT partition, next_offset FROM positions"))
+    database.execute("CREATE TABLE IF NOT EXISTS applied (partition PRIMARY KEY, key, offset, ms)")
+    last_events = database.execute("SELECT key, offset, ms FROM applied").fetchall()
+    if any(events_after(log, *event) is None for event in last_events):
+        with database:  # the table includes lost events, so build it again
+            database.execute("DELETE FROM balances")
+            database.execute("DELETE FROM applied")
+    start = dict(database.execute("SELECT partition, offset + 1 FROM applied"))
     for event in log.consume("accounts", start=start or "earliest", end="latest"):
         with database:  # one transaction for the change and the position
             database.execute(
@@ -61,7 +95,8 @@ def project(log: SyncClient, database: sqlite3.Connection) -> None:
                 (event.key, int(event.value)),
             )
             database.execute(
-                "REPLACE INTO positions VALUES (?, ?)", (event.partition, event.offset + 1)
+                "REPLACE INTO applied VALUES (?, ?, ?, ?)",
+                (event.partition, event.key, event.offset, event.timestamp_ms),
             )
 
 

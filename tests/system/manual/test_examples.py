@@ -10,9 +10,11 @@ import socket
 import sqlite3
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -134,6 +136,60 @@ def test_killed_worker_bills_each_purchase_once(shards: Cluster) -> None:
                 next(bill for bill in bills if bill.offset == last)
         found = [bill.value for bill in client.consume("bills", end="latest")]
     assert sorted(found) == sorted(b"bill for " + purchase for purchase in purchases)
+
+
+# --- Event sourcing ---
+
+
+@pytest.fixture
+def guide(log: Cluster) -> Iterator[ModuleType]:
+    """The functions of the guide's program.  Their topics exist."""
+    functions, _ = (EXAMPLES / "event_sourcing.py").read_text().split("\nwith SyncClient()")
+    module = ModuleType("guide")
+    exec(functions, vars(module))
+    with SyncClient(log.address) as client:
+        for topic in ("accounts", "snapshots"):
+            client.create_topic(topic, configs=module.INDEXED)
+        yield module
+        for topic in ("accounts", "snapshots"):
+            client.delete_topic(topic)
+
+
+@pytest.mark.parametrize("new_keys", ["", "a", "aa", "aaa", "bb", "bba"])
+def test_accounts_forget_lost_events(log: Cluster, guide: ModuleType, new_keys: str) -> None:
+    with SyncClient(log.address) as client, closing(sqlite3.connect(":memory:")) as database:
+        for value in (b"100", b"400", b"500"):
+            client.produce("accounts", value, key=b"a", timestamp_ms=1)
+        guide.save_snapshot(client, "a")
+        guide.project(client, database)
+
+        # As after a failover, only the first event is left, and new ones reuse the lost offsets.
+        client.delete_topic("accounts")
+        client.create_topic("accounts", configs=guide.INDEXED)
+        client.produce("accounts", b"100", key=b"a", timestamp_ms=1)
+        balances = Counter({b"a": 100})
+        for key in map(str.encode, new_keys):
+            client.produce("accounts", b"1", key=key)
+            balances[key] += 1
+
+        assert guide.load(client, "a")[0] == balances[b"a"]
+        guide.project(client, database)
+        assert dict(database.execute("SELECT * FROM balances")) == balances
+
+
+def test_snapshot_and_projection_skip_applied_events(log: Cluster, guide: ModuleType) -> None:
+    with SyncClient(log.address) as client, closing(sqlite3.connect(":memory:")) as database:
+        guide.save_snapshot(client, "a")
+        for value in (b"100", b"20"):
+            client.produce("accounts", value, key=b"a")
+        guide.save_snapshot(client, "a")
+        guide.project(client, database)
+        client.produce("accounts", b"3", key=b"a")
+        # Starting again from the first event would now fail, or miss the 100.
+        client.trim_topic("accounts", start_offset=1)
+        assert guide.load(client, "a")[0] == 123
+        guide.project(client, database)
+        assert database.execute("SELECT * FROM balances").fetchall() == [(b"a", 123)]
 
 
 # --- FastAPI ---
