@@ -11,7 +11,7 @@ from distlog.client.transport.attempts import key_wait_ms, naming_transactions
 from distlog.client.transport.nodes import RemoteNode, attempt_of
 from distlog.client.transport.placement import forget_placement, placement_of, read_partition
 from distlog.client.transport.responses import record_of
-from distlog.client.transport.routing import Routing
+from distlog.client.transport.routing import FailureTimes, Routing
 from distlog.client.values import Record
 from distlog.errors import InvalidRequest, OffsetOutOfRange, PartitionCountChanged, TopicNotFound
 from distlog.records.partitions import partition_of_key
@@ -21,6 +21,8 @@ class KeyMethods(AdminCalls):
     def __init__(self, routing: Routing, timeout_s: float) -> None:
         super().__init__(routing, timeout_s)
         self._key_partitions = KnownPartitions()
+        # A node that is down, cut off, or still building its indexes would delay every read.
+        self._key_failures: FailureTimes = {}
 
     async def history(
         self,
@@ -105,6 +107,7 @@ class KeyMethods(AdminCalls):
         topic = request.topic
         deadline = self._deadline()
         send = attempt_of(lambda node: node.log.ConsumeKey, request)
+        failed_at = None if prefer else self._key_failures
 
         def attempt(node: RemoteNode, timeout_s: float) -> Awaitable[log_pb2.ConsumeKeyResponse]:
             request.wait_max_ms = key_wait_ms(timeout_s)
@@ -122,7 +125,7 @@ class KeyMethods(AdminCalls):
             try:
                 with naming_transactions(routing.names_text):
                     return await read_partition(
-                        routing, topic, partition, attempt, deadline, prefer
+                        routing, topic, partition, attempt, deadline, prefer, failed_at
                     )
             except PartitionCountChanged as error:
                 self._key_partitions.learn(topic, error.partition_count)

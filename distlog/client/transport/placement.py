@@ -20,7 +20,7 @@ from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, RetryPauses
 from distlog.client.transport.nodes import RemoteNode, attempt_of
 from distlog.client.transport.responses import partition_range_of
-from distlog.client.transport.routing import Routing
+from distlog.client.transport.routing import FailureTimes, Routing
 from distlog.client.transport.shards import Placement, PlacementLookup
 from distlog.client.values import DEFAULT_TOPIC, PartitionRange, TopicRange
 from distlog.errors import (
@@ -199,6 +199,7 @@ async def read_partition[Result](
     call: Callable[[RemoteNode, float], Awaitable[Result]],
     deadline: Deadline,
     prefer: str = "",
+    failed_at: FailureTimes | None = None,
 ) -> Result:
     """Like `retries.read`, at the shard of a partition."""
     if not routing.has_answered:
@@ -206,17 +207,15 @@ async def read_partition[Result](
         await retries.read(routing, _no_call, deadline, prefer, at_any_shard=True)
     if not routing.shards.by_number:
         try:
-            return await retries.read(routing, call, deadline, prefer)
+            return await retries.read(routing, call, deadline, prefer, failed_at=failed_at)
         except WrongShard as error:
             forget_placement(routing, topic, error)
     check = partial(check_owner, [(topic, partition)], deadline)
-    return await at_partition(
-        routing,
-        topic,
-        partition,
-        deadline,
-        lambda shard: retries.read(shard, call, deadline, prefer, check_owner=check),
-    )
+
+    def read_at(shard: Routing) -> Awaitable[Result]:
+        return retries.read(shard, call, deadline, prefer, check_owner=check, failed_at=failed_at)
+
+    return await at_partition(routing, topic, partition, deadline, read_at)
 
 
 async def _no_call(_node: RemoteNode, _timeout_s: float) -> None:

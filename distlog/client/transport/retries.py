@@ -17,9 +17,10 @@ from distlog.client.transport.attempts import (
     write_error,
 )
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.routing import Routing
+from distlog.client.transport.routing import FailureTimes, Routing
 from distlog.errors import (
     DistlogError,
+    NoLeader,
     ObjectStoreFailed,
     OutcomeUnknown,
     Unreachable,
@@ -173,6 +174,7 @@ async def read[Response](
     *,
     at_any_shard: bool = False,
     check_owner: OwnerCheck | None = None,
+    failed_at: FailureTimes | None = None,
 ) -> Response:
     """Return the first response of any node to `call(node, timeout_s)`, starting with `prefer`.
 
@@ -182,6 +184,7 @@ async def read[Response](
     Args:
         at_any_shard: Nodes of other shards may serve the call too, so try the shards in turn.
         check_owner: Its WrongShard ends the call.
+        failed_at: Gets the nodes that cannot answer now.  Reads that share it begin elsewhere.
     """
     pauses = routing.retry_pauses()
     refusal: DistlogError | None = None
@@ -195,7 +198,7 @@ async def read[Response](
         if at_any_shard and routing.shards.by_number:
             shards = shards or _shard_order(routing)
             chosen = routing.of_shard(shards.pop(0))
-        index = indexes.get(chosen.shard) or chosen.first_read_index(prefer)
+        index = indexes.get(chosen.shard) or chosen.first_read_index(prefer, failed_at)
         indexes[chosen.shard] = index + 1
         names = chosen.read_order(prefer)
         name = names[index % len(names)]
@@ -206,6 +209,8 @@ async def read[Response](
             error = read_error(failure, routing.node(name).title)
         except DistlogError as failure:
             error = failure
+        if failed_at is not None and isinstance(error, NoLeader | Unreachable):
+            failed_at[name] = asyncio.get_running_loop().time()
         if check_owner is not None:
             await check_owner(chosen, error)
         if not isinstance(error, Unreachable):

@@ -73,7 +73,7 @@ ADDRESS_COUNT_MAX = 64
 MESSAGE_SIZE_MIN = 12 << 20
 # The timeout of a call that a node answers without asking other nodes.
 ASK_TIMEOUT_S = 1.0
-# For this long after such a timeout, reads begin at another node.
+# For this long after such a timeout, or after a failed read, reads begin at another node.
 AVOID_S = 30.0
 # The timeout of one attempt.  A commit takes milliseconds in a healthy cluster.
 ATTEMPT_TIMEOUT_S = 5.0
@@ -94,6 +94,8 @@ POLL_PAUSE_MAX_S = 3.0
 
 # A member, or whichever node answers at an address.
 NameOrAddress = MemberName | str
+# When each node last failed to serve some kind of read, on the loop's clock.
+FailureTimes = dict[MemberName, float]
 
 
 class Routing:
@@ -940,16 +942,22 @@ class Routing:
         # Nodes of other shards serve no read, but may know this shard's addresses by now.
         return usable or self.names or self.of_shard(CONTROLLER).names
 
-    def first_read_index(self, prefer: str) -> int:
-        """Return where in `read_order` to begin, so that a frozen node does not delay each read."""
-        if not self._silent_at:
+    def first_read_index(self, prefer: str, failed_at: FailureTimes | None = None) -> int:
+        """Return where in `read_order` to begin, so that one node does not delay each read.
+
+        Frozen nodes come last.  Before them come the nodes that have recently failed a read.
+        """
+        if not self._silent_at and not failed_at:
             return 0
         forgotten_at = asyncio.get_running_loop().time() - AVOID_S
-        for index, name in enumerate(self.read_order(prefer)):
+        failed_at = failed_at or {}
+        ranks = []
+        for name in self.read_order(prefer):
             trusted_at = max(forgotten_at, self._verified.get(name, forgotten_at))
-            if self._silent_at.get(name, trusted_at) <= trusted_at:
-                return index
-        return 0
+            is_frozen = self._silent_at.get(name, trusted_at) > trusted_at
+            last_failure_at = max(forgotten_at, failed_at.get(name, forgotten_at))
+            ranks.append((is_frozen, last_failure_at))
+        return ranks.index(min(ranks)) if ranks else 0
 
 
 class PollPauses:

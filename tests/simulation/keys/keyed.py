@@ -4,6 +4,7 @@ import asyncio
 
 from distlog import partition_of_key
 from distlog.base.config_names import KEY_INDEX
+from distlog.cluster.keys.indexes import KeyIndexes
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
@@ -39,6 +40,23 @@ def kafka_write(log, keys, *, topic="t", partition=0, value=b"kafka", stamp=None
     name = TopicPartition(topic, partition)
     log.writes.propose_append_for(future, name, Block.from_kafka(batch), stamp, is_kafka=True)
     return future
+
+
+async def restart_without_index(cluster, machine, monkeypatch):
+    """Restart a node, and hold up the build of its indexes until the returned event is set."""
+    may_index = asyncio.Event()
+    step = KeyIndexes._step
+
+    async def slow_step(indexes, *arguments):
+        if indexes._attachment.node_id == machine.name:
+            await may_index.wait()
+        return await step(indexes, *arguments)
+
+    monkeypatch.setattr(KeyIndexes, "_step", slow_step)
+    machine.crash()
+    await cluster.restart_all()
+    await asyncio.sleep(3)
+    return may_index
 
 
 async def begin_transaction(log, name="id"):

@@ -9,6 +9,8 @@ import pytest
 
 from distlog import NewRecord, partition_of
 from distlog.base.config_names import KEY_INDEX
+from distlog.client.transport.attempts import PAUSE_FIRST_S
+from distlog.client.transport.routing import AVOID_S
 from distlog.cluster.keys import candidates, indexes, reads, runs
 from distlog.cluster.reads import topic_reads
 from distlog.errors import (
@@ -23,6 +25,7 @@ from distlog.errors import (
 )
 from distlog.records.kafka.reading import LazyBatch
 from distlog.records.partitions import TopicPartition
+from distlog.server.grpc.log.key_calls import BUILD_WAIT_S
 from distlog.storage.segment import Segment
 from tests.simulation.keys.keyed import (
     EAGER,
@@ -31,6 +34,7 @@ from tests.simulation.keys.keyed import (
     kafka_write,
     key_in,
     open_transaction,
+    restart_without_index,
     values,
 )
 from tests.support.running import run_by
@@ -420,18 +424,8 @@ async def test_restarted_follower_is_ready_only_with_its_index(cluster, *, monke
     async with client_of(cluster) as client:
         await client.create_topic("t", configs=INDEXED)
         await kafka_write(log, [b"k"] * 20)
-        may_index = asyncio.Event()
-        step = indexes.KeyIndexes._step
-
-        async def slow_step(*arguments):
-            await may_index.wait()
-            return await step(*arguments)
-
-        monkeypatch.setattr(indexes.KeyIndexes, "_step", slow_step)
         follower = followers(cluster)[0]
-        follower.crash()
-        await cluster.restart_all()
-        await asyncio.sleep(3)
+        may_index = await restart_without_index(cluster, follower, monkeypatch)
         assert follower.log.readiness().text.endswith(
             "the key indexes are still missing 20 records"
         )
@@ -444,3 +438,38 @@ async def test_restarted_follower_is_ready_only_with_its_index(cluster, *, monke
         may_index.set()
         await cluster.wait_until(lambda: follower.log.readiness().is_ready, "the index")
         assert follower.log.key_indexes.lag == 0
+
+
+async def first_node_as_follower(cluster, client):
+    """Write the key b"k", and return the node at which the client's reads begin."""
+    await client.create_topic("t", configs=INDEXED)
+    await client.produce("t", b"v", key=b"k")
+    await client.transfer_leadership("n2")
+    return cluster.machines["n1"]
+
+
+async def read_duration_s(client, **options):
+    now = asyncio.get_running_loop().time
+    began_at = now()
+    assert await values(client, b"k", **options) == [b"v"]
+    return now() - began_at
+
+
+@run_by(simulated)
+async def test_follower_without_its_index_delays_one_read_briefly(cluster, *, monkeypatch):
+    async with client_of(cluster) as client:
+        follower = await first_node_as_follower(cluster, client)
+        await restart_without_index(cluster, follower, monkeypatch)
+        assert BUILD_WAIT_S < await read_duration_s(client) < 2 * BUILD_WAIT_S
+        assert await read_duration_s(client) < PAUSE_FIRST_S / 2
+        assert await read_duration_s(client, prefer=follower.address) > BUILD_WAIT_S
+        await asyncio.sleep(AVOID_S)
+        assert await read_duration_s(client) > BUILD_WAIT_S
+
+
+@run_by(simulated)
+async def test_follower_that_is_cut_off_delays_one_read(cluster):
+    async with client_of(cluster) as client:
+        cut_off(cluster, await first_node_as_follower(cluster, client))
+        await read_duration_s(client)
+        assert await read_duration_s(client) < PAUSE_FIRST_S / 2

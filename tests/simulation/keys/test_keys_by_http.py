@@ -4,7 +4,7 @@ import asyncio
 
 from distlog.security.policy import Permission
 from tests.simulation.consoles import basic
-from tests.simulation.keys.keyed import INDEXED, key_in
+from tests.simulation.keys.keyed import INDEXED, key_in, restart_without_index
 from tests.simulation.shards.http_site import on_site, values
 from tests.support.running import run_by
 from tests.support.stories import wait_for_leader
@@ -65,3 +65,12 @@ async def test_condition_needs_the_right_to_read(site):
     await site.ok("POST", "topics/far/records?key=k", 1)
     status, error = await site.call("POST", "topics/far/records?key=k&if_offset=7", 1)
     assert (status, error["metadata"]["action"]) == (403, "consume")
+
+
+@run_by(on_site, 2, 3)
+async def test_follower_without_its_index_asks_the_leader(site, *, monkeypatch):
+    await site.ok("POST", "topics", {"name": "t", "shards": "0", "settings": SETTINGS})
+    await site.ok("POST", "topics/t/batches", batch("k", "-1", "a"))
+    controller = site.shards[0]
+    await restart_without_index(controller, controller.machines[site.name], monkeypatch)
+    assert values((await site.get("topics/t/history?key=k"))["records"]) == ["a"]

@@ -23,6 +23,9 @@ from distlog.server.grpc.log.consume import consistency_of
 from distlog.server.grpc.log.rendering import kafka_response
 from distlog.server.grpc.log.transact import TransactCall
 
+# A follower may need minutes to build its indexes.  Its readers get their answers sooner elsewhere.
+BUILD_WAIT_S = 0.25
+
 
 class KeyCalls:
     def __init__(
@@ -77,7 +80,10 @@ class KeyCalls:
         if not request.HasField("partition"):
             name = TopicPartition(topic, home_of(request.key, partition_count))
         reads = self._log.key_reads
-        limit = reads.limit([name], self._wait_s(request.wait_max_ms))
+        wait_s = self._wait_s(request.wait_max_ms)
+        if self._log.defers_key_reads:
+            wait_s = min(wait_s, BUILD_WAIT_S)
+        limit = reads.limit([name], wait_s)
         if request.latest_only:
             last = await reads.last_record(name, request.key, limit)
             page = KeyPage([] if last is None else [last], None)

@@ -70,7 +70,7 @@ class HistoryRoutes:
             request.partition_count = self._log.reads.partition_count(request.topic)
             request.partition = home_of(request.key, request.partition_count)
             shard = self._log.reads.shard_of(TopicPartition(request.topic, request.partition))
-        is_local = shard == self._log.shards.number
+        is_local = shard == self._log.shards.number and not self._log.defers_key_reads
         page: log_pb2.ConsumeKeyResponse = await self._gateway.call(
             caller, request, is_local=is_local, is_read=True, shard=shard
         )
