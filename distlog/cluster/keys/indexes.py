@@ -7,6 +7,7 @@ indexes.  A call by key indexes whatever is still missing in its partition.
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 
 from distlog.base.config_names import KEY_INDEX
 from distlog.base.runtime import Worker
@@ -25,6 +26,8 @@ STEP_SIZE = 64 << 10
 AT_ONCE_COUNT_MAX = 10_000
 # Indexing this many offsets takes a few reads at most.  More are a backlog.
 SHORT_LAG_MAX = 100
+# A partition remembers the progress of this many searches.
+SEARCH_COUNT_MAX = 8
 
 
 class IndexedPartition:
@@ -37,6 +40,26 @@ class IndexedPartition:
         self.clean = partition.clean
         # Held during one step.
         self.turn = asyncio.Lock()
+        # For the keys whose last record took too long to find: offsets that have no record of the
+        # key.  That stays true, because an offset never gets another record.  The oldest is first.
+        self.searched: dict[bytes, range] = {}
+
+    def note_search(self, key: bytes, offsets: range) -> None:
+        """Let later searches for a key skip these offsets."""
+        self.searched.pop(key, None)
+        self.searched[key] = offsets
+        if len(self.searched) > SEARCH_COUNT_MAX:
+            del self.searched[next(iter(self.searched))]
+
+    def candidates_backward(self, key: bytes) -> Iterator[int]:
+        """Return the offsets that may have a key's last record, the highest first."""
+        start = self.partition.start_offset
+        searched = self.searched.get(key)
+        if searched is None:
+            return self.index.candidates(key, start, is_backward=True)
+        later = self.index.candidates(key, max(start, searched.stop), is_backward=True)
+        earlier = self.index.candidates(key, start, searched.start, is_backward=True)
+        return chain(later, earlier)
 
 
 class KeyIndexes:

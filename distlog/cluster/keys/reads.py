@@ -116,11 +116,16 @@ class KeyReads:
         while True:
             indexed = await self._indexed(name, key, limit)
             end = indexed.index.end
-            start = indexed.partition.start_offset
-            offsets = indexed.index.candidates(key, start, is_backward=True)
-            page = await self._page(indexed, key, offsets, 1, limit)
+            page = await self._page(indexed, key, indexed.candidates_backward(key), 1, limit)
             if page is not None:
-                return next(iter(page.records), None), indexed, end
+                last = next(iter(page.records), None)
+                if last is not None or page.next_offset is None:
+                    if key in indexed.searched:
+                        indexed.note_search(key, range(page.next_offset or 0, end))
+                    return last, indexed, end
+                # The time is up, as after many records of a key with the same hash.  A retry would
+                # be no faster, so it must continue here.
+                indexed.note_search(key, range(page.next_offset + 1, end))
             limit.check()
 
     async def history(
@@ -128,6 +133,7 @@ class KeyReads:
     ) -> KeyPage:
         """Return a page of a key's records from `start` on; None means the partition's start.
 
+        The page may be empty although records follow.
         Raises OffsetOutOfRange if records from `start` on may have been trimmed.
         """
         while True:
@@ -172,14 +178,16 @@ class KeyReads:
         records: list[KafkaRecord] = []
         size = 0
         read_count = 0
-        while (offset := candidates.peek(min(count_max, STEP_COUNT))) is not None:
+        fetch_count = min(count_max, STEP_COUNT)
+        while (offset := candidates.peek(fetch_count)) is not None:
+            # If the first candidate is wrong, many others may be.  They can share their batches.
+            fetch_count = STEP_COUNT
             if read_count >= STEP_COUNT:
                 read_count = 0
                 await asyncio.sleep(0)
                 # A retry would be no faster, so a slow read must keep its progress.
-                if records and limit.is_over:
+                if limit.is_over:
                     return KeyPage(records, offset)
-                limit.check()
             read_count += 1
             record = await candidates.take(key, limit)
             if record is not None:

@@ -102,23 +102,29 @@ class KeyIndex:
         self._runs = tuple(runs)
         self.size = ROW_SIZE * sum(len(run.rows) for run in runs)
 
-    def candidates(self, key: bytes, start: int, *, is_backward: bool = False) -> Iterator[int]:
-        """Return the offsets from `start` on whose keys have the hash of `key`, in order.
+    def candidates(
+        self, key: bytes, start: int, end: int | None = None, *, is_backward: bool = False
+    ) -> Iterator[int]:
+        """Return the offsets in [start, end) whose keys have the hash of `key`, in order.
 
         Later changes of the index do not affect the result.
         """
-        runs = [run for run in self._runs if run.end > start]
-        return _search(runs, key_hash(key) << DISTANCE_BITS, start, -1 if is_backward else 1)
+        end = self.end if end is None else end
+        runs = [run for run in self._runs if run.end > start and run.first < end]
+        return _search(runs, key_hash(key) << DISTANCE_BITS, start, end, -1 if is_backward else 1)
 
 
-def _search(runs: list[Run], lowest_row: int, start: int, direction: int) -> Iterator[int]:
+def _search(
+    runs: list[Run], lowest_row: int, start: int, end: int, direction: int
+) -> Iterator[int]:
     highest_row = lowest_row | DISTANCE_MAX
     for first, _, rows in runs[::direction]:
         # For a single value, `bisect` is quicker than NumPy's search with its scalars.
         left = bisect_left(rows, lowest_row | max(0, start - first))
         if left < len(rows) and rows[left] <= highest_row:
-            for row in rows[left : bisect_right(rows, highest_row, left)][::direction]:
-                yield first + (row & DISTANCE_MAX)
+            right = bisect_right(rows, min(highest_row, lowest_row + end - 1 - first), left)
+            for number in range(left, right)[::direction]:
+                yield first + (rows[number] & DISTANCE_MAX)
 
 
 def _is_worth_cutting(run: Run, start_offset: int) -> bool:

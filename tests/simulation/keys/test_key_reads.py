@@ -1,6 +1,7 @@
 """A read by key is complete, or it raises."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
@@ -331,6 +332,78 @@ async def test_slow_history_arrives_in_short_pages(cluster, *, monkeypatch):
         await client.create_topic("t", configs=INDEXED)
         await kafka_write(cluster.leader().log, [b"k"] * 200)
         assert [each.offset for each in await client.history("t", b"k")] == [*range(200)]
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize("cause", ["collision", "abort"])
+@run_by(simulated, names=ONE)
+async def test_slow_search_continues_in_its_retry(cluster, *, cause, exists, monkeypatch):
+    """The wrong candidates take 12 s, and one attempt has 5 s."""
+    take = candidates.Candidates.take
+
+    async def slow_take(*arguments):
+        await asyncio.sleep(0.02)
+        return await take(*arguments)
+
+    async def write_wrong_candidates(count):
+        log = cluster.leader().log
+        if cause == "collision":
+            await kafka_write(log, [b"hot"] * count)
+        else:
+            stamp, end = await begin_transaction(log)
+            await kafka_write(log, [b"k"] * count, stamp=stamp)
+            await end(False)
+
+    monkeypatch.setattr(candidates.Candidates, "take", slow_take)
+    monkeypatch.setattr(runs, "key_hash", lambda _key: 0)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        last = await client.produce("t", b"old", key=b"k") if exists else -1
+        await write_wrong_candidates(600)
+        history = await client.history("t", b"k")
+        assert [each.value for each in history] == [b"old"] * exists
+        assert await client.last_record("t", b"k") == next(iter(history), None)
+        async with asyncio.timeout(1):
+            last = await client.produce("t", b"new", key=b"k", if_offset=last)
+            await write_wrong_candidates(3)
+            for _ in range(2):
+                assert (await client.last_record("t", b"k")).offset == last
+
+
+@pytest.mark.parametrize("position", range(15, 19))
+@run_by(simulated, names=ONE)
+async def test_continued_search_skips_no_candidate(cluster, *, position, monkeypatch):
+    monkeypatch.setattr(runs, "key_hash", lambda _key: 0)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+    log = cluster.leader().log
+    await kafka_write(log, [b"k", b"k"] + [b"hot"] * position)
+    name = TopicPartition("t", 0)
+    with suppress(NoLeader):
+        await log.key_reads.last_record(name, b"k", log.key_reads.limit([name], 0))
+    for _ in range(2):
+        last = await log.key_reads.last_record(name, b"k", log.key_reads.limit([name], 0))
+        assert last.offset == 1
+
+
+@run_by(simulated, names=ONE)
+async def test_last_record_reads_a_batch_of_collisions_twice_at_most(cluster, *, monkeypatch):
+    monkeypatch.setattr(runs, "key_hash", lambda _key: 0)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        async with client.producer("t") as producer:
+            await producer.produce_batch([NewRecord(b"v", b"hot")] * 400)
+        assert await client.last_record("t", b"hot")
+        offsets = []
+        read = Segment.read
+
+        def counted(segment, offset, size_max):
+            offsets.append(offset)
+            return read(segment, offset, size_max)
+
+        monkeypatch.setattr(Segment, "read", counted)
+        assert await client.last_record("t", b"k") is None
+        assert offsets == [399, 398]
 
 
 @run_by(simulated, names=ONE)

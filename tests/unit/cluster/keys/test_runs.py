@@ -60,6 +60,9 @@ def test_candidates_equal_a_list(steps, start):
         expected = [offset for offset, each in model if each == key and offset >= start]
         assert list(index.candidates(key, start)) == expected
         assert list(index.candidates(key, start, is_backward=True)) == expected[::-1]
+        for count, end in enumerate(expected):
+            assert list(index.candidates(key, start, end)) == expected[:count]
+            assert list(index.candidates(key, start, end + 1)) == expected[: count + 1]
     index.trim(index.end)
     assert index.size == 0
 
