@@ -19,6 +19,7 @@ from distlog.client.transport.attempts import (
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import FailureTimes, Routing
 from distlog.errors import (
+    CorruptBatch,
     DistlogError,
     NoLeader,
     ObjectStoreFailed,
@@ -209,7 +210,7 @@ async def read[Response](
             error = read_error(failure, routing.node(name).title)
         except DistlogError as failure:
             error = failure
-        if failed_at is not None and isinstance(error, NoLeader | Unreachable):
+        if failed_at is not None and isinstance(error, NoLeader | Unreachable | CorruptBatch):
             failed_at[name] = asyncio.get_running_loop().time()
         if check_owner is not None:
             await check_owner(chosen, error)

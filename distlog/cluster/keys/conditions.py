@@ -4,6 +4,8 @@ Only the leader checks a condition.  The package's docstring says why that suffi
 """
 
 import asyncio
+import logging
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -13,16 +15,27 @@ from typing import Any, NamedTuple
 from distlog.cluster.keys.indexes import IndexedPartition, KeyIndexes
 from distlog.cluster.keys.reads import KeyReads
 from distlog.cluster.keys.wait_limit import WaitLimit
+from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.writes import NewAppend, Writes
-from distlog.errors import DistlogError, InvalidRequest, KeyChanged
+from distlog.errors import (
+    CorruptBatch,
+    DistlogError,
+    InvalidRequest,
+    KeyChanged,
+    LeadershipNotTransferred,
+)
 from distlog.records.block import Block
 from distlog.records.keys import key_hash, keys_of_block
 from distlog.records.partitions import ABSENT, TopicPartition
 from distlog.state.commands import Append, Atomic, Command, RedriveDeadLetters, WriteDeadLetter
 from distlog.state.results import AtomicResult
 
+logger = logging.getLogger("distlog.consensus.keys")
+
 CONDITION_COUNT_MAX = 1000
+# A node gives up leadership for damage at most this often.  All voters may have some damage.
+HAND_OVER_INTERVAL_S = 300.0
 
 
 class KeyCondition(NamedTuple):
@@ -55,6 +68,9 @@ class KeyConditions:
         self._writes = writes
         self._indexes = indexes
         self._reads = reads
+        # The last transfer of leadership that damage has caused, and its time on the loop's clock.
+        self._transfer: asyncio.Future[str] | None = None
+        self._transfer_began_at = -math.inf
 
     async def propose(
         self,
@@ -71,7 +87,7 @@ class KeyConditions:
             wait_s: The limit for the waits before the proposal.
         """
         self._attachment.require_leadership()
-        refusal = None
+        refusal: DistlogError | None = None
         readings: Sequence[_Reading] = ()
         try:
             _check_conditions(conditions)
@@ -79,6 +95,8 @@ class KeyConditions:
                 self._check_keys(appends, conditions)
                 limit = self._reads.limit([each.partition for each in conditions], wait_s)
                 readings = await self._require(conditions, limit)
+        except CorruptBatch as error:
+            refusal = self._hand_over(error)
         except DistlogError as error:
             refusal = error
 
@@ -95,6 +113,31 @@ class KeyConditions:
         outcome = self._writes.propose_atomic(appends, completed)
         outcome.add_done_callback(partial(self._index_single_records, appends, readings))
         return outcome
+
+    def _hand_over(self, damage: CorruptBatch) -> DistlogError:
+        """Let a node with an intact log lead, and return the refusal for the caller.
+
+        Unlike a read, a condition cannot go to a follower.  And the repair of an active segment
+        waits until that segment is full, which the refused writes may prevent.
+        """
+        if self._transfer is None or self._transfer.done():
+            replica = self._attachment.require_leadership()
+            now_s = asyncio.get_running_loop().time()
+            if now_s < self._transfer_began_at + HAND_OVER_INTERVAL_S:
+                return damage
+            lacking_space = replica.raft.followers.lacking_space()
+            try:
+                self._transfer = replica.transfer_leadership(avoid=lacking_space)
+            except LeadershipNotTransferred:
+                return damage
+            # Discard the result: the caller's retry sees which node leads.
+            self._transfer.add_done_callback(lambda done: done.cancelled() or done.exception())
+            self._transfer_began_at = now_s
+            logger.warning(
+                "damage keeps the leader from checking a key, so it transfers leadership path=%s",
+                damage.path,
+            )
+        return no_leader("the leader has a damaged segment, and lets another node lead")
 
     def _index_single_records(
         self,

@@ -7,8 +7,10 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.keys.conditions import KeyCondition
 from distlog.cluster.keys.indexes import KeyIndexes
+from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.writes import NewAppend
 from distlog.errors import (
+    CorruptBatch,
     DistlogError,
     InvalidRequest,
     KeyChanged,
@@ -277,3 +279,59 @@ async def test_writer_follows_a_topic_that_returns_with_fewer_partitions(cluster
         await operator.delete_topic("t")
         await operator.create_topic("t", configs=INDEXED)
         assert await writer.produce("t", b"new", key=key, if_offset=-1) == 0
+
+
+def damage_logs(monkeypatch, node_ids):
+    """Let these nodes find a corrupt batch whenever they fetch a record by its key."""
+    read_each = TopicReads.read_each
+
+    async def damaged(reads, *arguments):
+        if reads._attachment.node_id in node_ids:
+            raise CorruptBatch("a log", 0, "its checksum is wrong")
+        return await read_each(reads, *arguments)
+
+    monkeypatch.setattr(TopicReads, "read_each", damaged)
+
+
+@run_by(simulated)
+async def test_damaged_leader_lets_another_node_check(cluster, *, monkeypatch):
+    keys = [b"a", b"b", b"c"]
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        offsets = {key: await client.produce("t", b"old", key=key) for key in keys}
+        damage_logs(monkeypatch, [cluster.leader().name])
+
+        async def write(key):
+            async with client.transaction() as writes:
+                writes.produce("t", b"new", key=key, if_offset=offsets[key])
+
+        await asyncio.gather(*map(write, keys))
+        for key in keys:
+            assert await values(client, key) == [b"old", b"new"]
+
+
+@run_by(simulated)
+async def test_damage_at_all_nodes_causes_few_elections(cluster, *, monkeypatch):
+    interval_s = 10
+    monkeypatch.setattr("distlog.cluster.keys.conditions.HAND_OVER_INTERVAL_S", interval_s)
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        last = await client.produce("t", b"old", key=b"k")
+        damage_logs(monkeypatch, cluster.machines)
+        for _ in range(2):
+            first_term = cluster.leader().log.status().term
+            for _ in range(10):
+                with pytest.raises(CorruptBatch):
+                    await client.produce("t", b"new", key=b"k", if_offset=last)
+            assert 0 < cluster.leader().log.status().term - first_term <= len(cluster.machines)
+            await asyncio.sleep(interval_s)
+
+
+@run_by(simulated, names=ONE)
+async def test_single_node_reports_its_damage(cluster, *, monkeypatch):
+    async with client_of(cluster) as client:
+        await client.create_topic("t", configs=INDEXED)
+        last = await client.produce("t", b"old", key=b"k")
+        damage_logs(monkeypatch, ONE)
+        with pytest.raises(CorruptBatch):
+            await client.produce("t", b"new", key=b"k", if_offset=last)
