@@ -5,6 +5,7 @@ indexes.  A call by key indexes whatever is still missing in its partition.
 """
 
 import asyncio
+import logging
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
@@ -12,6 +13,7 @@ from itertools import chain
 from distlog.base.config_names import KEY_INDEX
 from distlog.base.runtime import Worker
 from distlog.base.tasks import Tasks
+from distlog.base.throttle import Throttle
 from distlog.cluster.keys.runs import ROW_SIZE, KeyIndex, run_of_one, runs_of
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
@@ -19,6 +21,8 @@ from distlog.cluster.replica.replica import Replica
 from distlog.errors import DistlogError, InvalidRequest, KeyIndexFull, causes
 from distlog.records.partitions import TopicPartition
 from distlog.state.topics import Partition
+
+logger = logging.getLogger("distlog.consensus.keys")
 
 # One step reads about this many bytes, which holds up the event loop for a few milliseconds.
 STEP_SIZE = 64 << 10
@@ -28,6 +32,7 @@ AT_ONCE_COUNT_MAX = 10_000
 SHORT_LAG_MAX = 100
 # A partition remembers the progress of this many searches.
 SEARCH_COUNT_MAX = 8
+WARNING_INTERVAL_S = 60.0
 
 
 class IndexedPartition:
@@ -83,6 +88,7 @@ class KeyIndexes:
         # Held during one step in a backlog, and until the event loop has run its other work.
         self._backlog_turn = asyncio.Lock()
         self._tasks = Tasks()
+        self._warnings = Throttle(WARNING_INTERVAL_S)
 
     def attach(self, replica: Replica) -> None:
         """Begin anew, with the logs of another replica."""
@@ -202,7 +208,7 @@ class KeyIndexes:
             if indexed.index.end >= end:
                 return
             if self.size >= self._size_max:
-                raise KeyIndexFull(self._attachment.node_id, self._size_max)
+                raise self._logged_refusal()
             if end - indexed.index.end <= SHORT_LAG_MAX:
                 await self._extend(indexed)
                 if indexed.index.end < end:
@@ -213,6 +219,13 @@ class KeyIndexes:
                 async with self._backlog_turn:
                     await self._extend(indexed)
                     await asyncio.sleep(0)
+
+    def _logged_refusal(self) -> KeyIndexFull:
+        refusal = KeyIndexFull(self._attachment.node_id, self._size_max)
+        # Otherwise only the callers would learn of the limit, and not the operator.
+        if self._warnings.allows(asyncio.get_running_loop().time()):
+            logger.warning("calls by key fail problem=%s", refusal)
+        return refusal
 
     async def _extend(self, indexed: IndexedPartition) -> None:
         async with indexed.turn:

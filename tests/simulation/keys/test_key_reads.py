@@ -430,7 +430,7 @@ async def test_index_follows_the_setting_and_the_topic(cluster):
 
 
 @run_by(simulated, names=ONE, replicated_log=replace(EAGER, key_index_size_max=80))
-async def test_full_index_refuses_calls_by_key_until_a_trim(cluster):
+async def test_full_index_refuses_calls_by_key_until_a_trim(cluster, *, caplog):
     async with client_of(cluster) as client:
         await client.create_topic("t", configs=INDEXED)
         log = cluster.leader().log
@@ -441,6 +441,7 @@ async def test_full_index_refuses_calls_by_key_until_a_trim(cluster):
             with pytest.raises(KeyIndexFull, match="--key-index-size-max"):
                 await call
         assert (log.key_indexes.size, log.key_indexes.lag) == (80, 1)
+        assert caplog.text.count("raise --key-index-size-max") == 1
         await client.trim_topic("t", start_offset=10)
         assert await values(client, b"k", start="earliest") == [b"plain"]
 
