@@ -1,7 +1,6 @@
 """Accounts as streams of events: a command, a transfer, a snapshot and a projection."""
 
 import sqlite3
-from contextlib import suppress
 from typing import NamedTuple
 
 from distlog import Record, SyncClient
@@ -20,11 +19,15 @@ class State(NamedTuple):
 
 def events_after(log: SyncClient, key: bytes, offset: int, time_ms: int) -> list[Record] | None:
     """Return a key's events after the given one; None if the cluster has lost that one."""
-    with suppress(OffsetOutOfRange):
+    try:
         events = log.history("accounts", key, start=offset)
-        # After a failover or a restore, a new event can have the offset of a lost one.
-        if events and events[0].offset == offset and events[0].timestamp_ms == time_ms:
-            return events[1:]
+    except OffsetOutOfRange as error:
+        if offset < error.start_offset:
+            raise  # the first events are trimmed, so starting again would give a wrong balance
+        return None
+    # After a failover or a restore, a new event can have the offset of a lost one.
+    if events and events[0].offset == offset and events[0].timestamp_ms == time_ms:
+        return events[1:]
     return None
 
 

@@ -21,6 +21,7 @@ import pytest
 from grpc_tools import protoc
 
 from distlog import SyncClient
+from distlog.errors import OffsetOutOfRange
 from distlog.testing import Cluster, cluster, node
 from tests.support.django_shop import Shop, relayed_orders
 from tests.support.paths import ROOT
@@ -190,6 +191,16 @@ def test_snapshot_and_projection_skip_applied_events(log: Cluster, guide: Module
         assert guide.load(client, "a")[0] == 123
         guide.project(client, database)
         assert database.execute("SELECT * FROM balances").fetchall() == [(b"a", 123)]
+
+
+def test_trim_does_not_empty_the_projection(log: Cluster, guide: ModuleType) -> None:
+    with SyncClient(log.address) as client, closing(sqlite3.connect(":memory:")) as database:
+        client.produce("accounts", b"100", key=b"a")
+        guide.project(client, database)
+        client.trim_topic("accounts", start_offset=1)
+        with pytest.raises(OffsetOutOfRange):
+            guide.project(client, database)
+        assert database.execute("SELECT * FROM balances").fetchall() == [(b"a", 100)]
 
 
 # --- FastAPI ---
