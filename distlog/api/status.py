@@ -29,6 +29,10 @@ DOMAIN = "distlog"
 DETAILS_KEY = "grpc-status-details-bin"
 REASON_KEY = "distlog-reason"
 FIELD_KEY_PREFIX = "distlog-error-"
+# With this trailer, gRPC retries no call, even if its service config lists the status code.
+NO_RETRY = ("grpc-retry-pushback-ms", "-1")
+# These errors share their code with NotLeader, but the caller must read again before it retries.
+CONFLICTS = (errors.KeyChanged, errors.OffsetMismatch)
 # The size of all trailers with fields.  HTTP/2 counts ENTRY_SIZE bytes beside each name and value.
 FIELDS_SIZE_MAX = 1024
 ENTRY_SIZE = 32
@@ -114,7 +118,7 @@ class ErrorStatus:
     text: str
     # A serialized google.rpc.Status, the value of the trailer DETAILS_KEY.
     details: bytes
-    # The reason and the fields, for clients that do not decode `details`.
+    # The reason and the fields, for clients that do not decode `details`, and perhaps NO_RETRY.
     text_trailers: tuple[tuple[str, str], ...] = ()
 
     @property
@@ -141,7 +145,10 @@ def status_of(error: DistlogError) -> ErrorStatus:
     # gRPC sends the text percent-encoded, and the details in base64.
     used_size = 3 * len(text.encode()) + 4 * len(serialized) // 3
     fields = _field_trailers(metadata, min(FIELDS_SIZE_MAX, TRAILERS_SIZE_MAX - used_size))
-    return ErrorStatus(code, text, serialized, ((REASON_KEY, error.reason), *fields))
+    text_trailers = ((REASON_KEY, error.reason), *fields)
+    if isinstance(error, CONFLICTS):
+        text_trailers += (NO_RETRY,)
+    return ErrorStatus(code, text, serialized, text_trailers)
 
 
 def _field_trailers(metadata: dict[str, str], size_max: int) -> Iterator[tuple[str, str]]:

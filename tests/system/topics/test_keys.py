@@ -1,6 +1,7 @@
 """Calls by key at a real node: the commands, plain gRPC, librdkafka and the embedded log."""
 
 import json
+from importlib.resources import files
 
 import grpc
 import pytest
@@ -122,6 +123,28 @@ def test_plain_grpc_needs_no_hash(distlog):
         wrong = log_pb2.ConsumeKeyRequest(topic=topic, key=b"k", partition=(page.partition + 1) % 4)
         with pytest.raises(grpc.RpcError, match=f"belongs to partition {page.partition}"):
             stub.ConsumeKey(wrong)
+
+
+@pytest.mark.parametrize("reason", ["KEY_CHANGED", "OFFSET_MISMATCH"])
+def test_idempotent_config_retries_no_conflict(distlog, reason):
+    """The config's retries would take about 7 s."""
+    topic = f"{distlog.topic}-keys"
+    config = files("distlog.api.log.v1") / "service-config-idempotent.json"
+    options = [("grpc.service_config", config.read_text())]
+    with SyncClient(distlog.address) as log:
+        log.create_topic(topic, configs=INDEXED)
+    append = log_pb2.ProduceBatchRequest(topic=topic, records=[log_pb2.NewRecord(key=b"k")])
+    condition = log_pb2.KeyCondition(key=b"k", if_offset=-1)
+    if reason == "KEY_CHANGED":
+        condition.if_offset = 5
+    else:
+        append.expected_offset = 5
+    request = log_pb2.TransactIfRequest(appends=[append], conditions=[condition])
+    with grpc.insecure_channel(distlog.address, options) as channel:
+        stub = log_pb2_grpc.LogStub(channel)
+        with pytest.raises(grpc.RpcError) as raised:
+            stub.TransactIf(request, timeout=5)
+    assert dict(raised.value.trailing_metadata()).get("distlog-reason") == reason
 
 
 def test_embedded_log_builds_its_index_again(tmp_path):
