@@ -122,9 +122,9 @@ class LogServicer:
         deduplicate only the last 16 writes: see ProduceRequest.sequence.
 
         The errors are those of Produce. The first refused request ends the stream, after the responses
-        to all earlier requests. If the node refuses a request on arrival, it writes no later one. But
-        it may detect OFFSET_MISMATCH only at the commit, so up to 15 later requests without a
-        condition or a producer can still be written after that error.
+        to all earlier requests. If a later request may be stored, the error is OUTCOME_UNKNOWN.
+        The one exception is OFFSET_MISMATCH, which the node may detect only at the commit: up to 15
+        later requests without a condition or a producer can still be written after that error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

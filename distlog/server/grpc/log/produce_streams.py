@@ -15,8 +15,8 @@ A stream reads, answers and sends at the same time (`RequestStream`):
 
 If a request is refused, a ProduceStream first answers all earlier requests, and then ends with the
 error.  An append can also fail after it was proposed.  If leadership was lost, all later appends
-fail too.  If the state machine refused the append, the later appends either carry sequences that
-are checked themselves, or do not depend on it.
+fail too.  If the state machine refused the append, as for a partition that moves, later appends to
+other partitions can succeed.  They get no response, so the stream then ends with OutcomeUnknown.
 
 After an error, a ProduceBatch writes nothing more of the same producer: its later blocks are out of
 sequence until it repeats the missing block.  A ProduceBatch stream ends with an error only when the
@@ -38,7 +38,13 @@ from distlog.api.bundles import BUNDLE_SIZE_MAX, LARGE_BUNDLE_SIZE_MAX
 from distlog.api.client_id import THROTTLE_NOTES
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import CODES, message_of
-from distlog.errors import DistlogError, InvalidRequest, ShardUnavailable
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    OffsetMismatch,
+    OutcomeUnknown,
+    ShardUnavailable,
+)
 from distlog.records.block import VIEW_SIZE_MIN, Block
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirmed_refusal
@@ -174,6 +180,9 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
                 reading = tasks.create_task(self._read(take))
                 end = await self._answer(respond)
                 reading.cancel()
+            if _promises_no_write(end) and await self._has_written_unanswered():
+                cause = f"later requests may be stored, although this one has failed: {end}"
+                end = OutcomeUnknown(cause=cause)
         finally:
             self._abandon()
             self._budget.close()
@@ -315,16 +324,33 @@ class RequestStream[Outcome: ProposedWrite | DistlogError]:
         self._queue.popleft()
         return taken
 
+    async def _has_written_unanswered(self) -> bool:
+        """Wait for the writes that get no response, and tell whether any may be stored."""
+        for write in self._unanswered_writes():
+            try:
+                await self._streams.calls.acknowledged(write.result)
+            except DistlogError as error:
+                if not isinstance(error, OutcomeUnknown):
+                    continue
+            return True
+        return False
+
     def _abandon(self) -> None:
         """Drop the writes that nobody waits for, so that asyncio does not log their errors."""
-        while self._queue:
-            taken = self._queue.popleft()
-            if not isinstance(taken, tuple):
-                continue
-            outcome: ProposedWrite | DistlogError = taken[0]
-            if isinstance(outcome, ProposedWrite):
-                # This also marks the error of a finished write as seen.
-                outcome.result.cancel()
+        for write in self._unanswered_writes():
+            # This also marks the error of a finished write as seen.
+            write.result.cancel()
+        self._queue.clear()
+
+    def _unanswered_writes(self) -> list[ProposedWrite]:
+        outcomes = (item[0] for item in self._queue if isinstance(item, tuple))
+        return [outcome for outcome in outcomes if isinstance(outcome, ProposedWrite)]
+
+
+def _promises_no_write(end: Exception | None) -> bool:
+    """Tell whether a client may send all its unanswered requests again after this error."""
+    # For OffsetMismatch, log.proto warns of the later requests, and clients need its fields.
+    return isinstance(end, DistlogError) and not isinstance(end, OutcomeUnknown | OffsetMismatch)
 
 
 class ProduceStreamCall:

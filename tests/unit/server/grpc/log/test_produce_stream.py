@@ -229,6 +229,39 @@ def test_late_failure_ends_stream_with_its_error(
     assert caplog.records == []
 
 
+MOVING = errors.ShardUnavailable(shard=0, problem="the partition moves", retry_delay_s=0.1)
+NOT_FOUND = errors.TopicNotFound("default")
+MISMATCH = errors.OffsetMismatch(expected=0, actual=1)
+UNKNOWN = errors.OutcomeUnknown(cause="leadership was lost")
+STORED = AppendResult(0, 1, False)
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "expected"),
+    [
+        (MOVING, STORED, errors.OutcomeUnknown),
+        (NOT_FOUND, STORED, errors.OutcomeUnknown),
+        (NOT_FOUND, UNKNOWN, errors.OutcomeUnknown),
+        (NOT_FOUND, NOT_FOUND, errors.TopicNotFound),
+        (MISMATCH, STORED, errors.OffsetMismatch),
+    ],
+)
+@run_by(serve)
+async def test_late_refusal_hides_no_stored_request(
+    server: Serving, *, first: Exception, last: Any, expected: type
+) -> None:
+    server.node.holding = True
+    stream = server.log.ProduceStream(iter([request(b"a"), request(b"b"), request(b"c")]))
+    await server.node.until(lambda: len(server.node.held) == 3)
+    futures = [held.future for held in server.node.held]
+    futures[0].set_exception(first)
+    futures[1].set_exception(first)
+    await round_trips(server)
+    if not futures[2].cancelled():
+        (futures[2].set_result if last is STORED else futures[2].set_exception)(last)
+    assert isinstance((await refusal(stream.read())).error, expected)
+
+
 @run_by(serve, ServerLimits(write_timeout_s=0.05))
 async def test_each_response_has_a_deadline(server: Serving) -> None:
     server.node.holding = True
