@@ -43,6 +43,9 @@ from distlog.server.grpc.handling.context import (
 ACCEPT_COUNT = 64
 # Long enough for the requests of 64 callers, which then share an entry.
 STEP_TIME_MAX_S = 0.008
+# The limit of a step that serves a reader's backlog.  Such a reader always has a further event, and
+# each write of another client takes several steps.
+BACKLOG_STEP_TIME_MAX_S = 0.001
 # Watching a call for its cancellation takes an event of its own, and most calls end sooner than
 # this.  So the watch begins after one or two such times, or when the call begins to stream.
 WATCH_DELAY_S = 0.02
@@ -93,6 +96,8 @@ class Server:
         self._watch_timer: asyncio.TimerHandle | None = None
         # The calls that have ended in this step of the loop, and have yet to send their status.
         self._ending: list[Call] = []
+        # The time limit of the current step.  An event may lower it.
+        self.step_time_max_s = STEP_TIME_MAX_S
         self._events = cygrpc.CompletionQueue()
         # The core numbers servers at their first listing, in a random order.
         foreign_ids = _server_ids()
@@ -175,13 +180,14 @@ class Server:
             self.loop.call_soon(self._step)
 
     def _handle_from(self, event: Any) -> None:
-        ends_at_s = time.monotonic() + STEP_TIME_MAX_S
+        began_at_s = time.monotonic()
+        self.step_time_max_s = STEP_TIME_MAX_S
         while (kind := event.completion_type) != NO_EVENT:
             if kind == LAST_EVENT:
                 self._end()
                 return
             self._contained(event.tag, event)
-            if time.monotonic() > ends_at_s:
+            if time.monotonic() - began_at_s > self.step_time_max_s:
                 return
             event = self._events.poll(PAST)
 
@@ -269,6 +275,8 @@ class Call(GrpcContext):
         # The core takes one message at a time.
         self._unsent: deque[bytes] = deque()
         self._is_sending = False
+        # Whether the messages of the last `write_all` have filled a burst.
+        self._has_backlog = False
         self._has_headers = False
         # The operation that ends the call.  It leaves behind the unsent messages.
         self._status: Any = None
@@ -377,12 +385,14 @@ class Call(GrpcContext):
         await self._flush()
 
     async def write_all(self, responses: Iterable[Response]) -> None:
+        self._has_backlog = False
         size = 0
         for data in map(encoded, responses):
             self._unsent.append(data)
             size += len(data) + MESSAGE_OVERHEAD
             if size >= BURST_SIZE:
                 del data
+                self._has_backlog = True
                 await self._flush()
                 size = 0
         if size:
@@ -471,6 +481,8 @@ class Call(GrpcContext):
             self.close()
         if self._is_closed:
             return
+        if self._has_backlog:
+            self._server.step_time_max_s = BACKLOG_STEP_TIME_MAX_S
         if self._unsent or self._status is not None:
             self._send()
         elif (departure := self._departure) is not None:

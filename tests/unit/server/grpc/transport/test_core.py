@@ -6,6 +6,7 @@ import socket
 import ssl
 import threading
 from contextlib import asynccontextmanager, closing
+from itertools import pairwise
 
 import grpc
 import grpc.aio
@@ -102,6 +103,23 @@ async def test_flood_leaves_the_loop_its_steps(monkeypatch):
             await asyncio.sleep(0)
     assert sum(run_counts) == 100
     assert max(run_counts) == 1
+
+
+async def test_backlog_of_a_reader_shortens_the_steps(monkeypatch):
+    monkeypatch.setattr(core, "STEP_TIME_MAX_S", 60)
+    monkeypatch.setattr(core, "BACKLOG_STEP_TIME_MAX_S", 0)
+    burst = [b""] * (core.BURST_SIZE // core.MESSAGE_OVERHEAD)
+    unsent_counts = []
+
+    async def handler(_request, context):
+        writing = asyncio.create_task(context.write_all(burst))
+        while not writing.done():
+            await asyncio.sleep(0)
+            unsent_counts.append(len(context._unsent))
+
+    async with serving(handler) as (_, channel, _):
+        assert [message async for message in channel.unary_stream("/a/B")(b"")] == burst
+    assert max(before - after for before, after in pairwise(unsent_counts)) == 1
 
 
 async def test_bug_ends_only_its_call():
