@@ -384,12 +384,24 @@ class ProduceStreamCall:
             self._stream.spans.begin(request.topic, 1)
         if self._calls.log.shards.is_sharded:
             await self._stream.check_route(partition, block, stamp)
-        needs_more_checks = is_checked or request.partition_count or request.partition == BY_KEY
-        if self._stream.has_backlog and not needs_more_checks and is_joinable(block):
+        may_join = self._stream.has_backlog and not is_checked and is_joinable(block)
+        if may_join and not self._needs_own_check(request, partition.topic):
             result, number = self._joined.add(partition, block)
             return ProposedWrite(result, request.topic, request.partition, number)
         self._joined.flush()
         return await self._calls.propose(partition, request, block, stamp)
+
+    def _needs_own_check(self, request: log_pb2.ProduceRequest, topic: str) -> bool:
+        """Tell whether a request may be refused for its partition, unlike its neighbours.
+
+        Joined records share their refusal, so the client would blame an earlier, valid request.
+        """
+        if request.partition_count or request.partition == BY_KEY:
+            return True
+        log = self._calls.log
+        if not request.HasField("key") or not several_partitions(log, topic):
+            return False
+        return log.reads.settings(topic).configs.has_key_index
 
     async def _respond(self, write: ProposedWrite) -> tuple[log_pb2.ProduceResponse, str]:
         calls = self._calls

@@ -11,9 +11,13 @@ import pytest
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
+from distlog.base.config_names import KEY_INDEX
 from distlog.server.common.limits import ServerLimits
 from distlog.state.commands import ProducerStamp
+from distlog.state.configs import TopicConfigs
+from distlog.state.machine import DEFAULT_LIMITS
 from distlog.state.results import AppendResult
+from distlog.state.settings import TopicSettings
 from tests.support.grpc_server import Serving, eventually, refusal, serve
 from tests.support.running import run_by
 
@@ -126,6 +130,29 @@ def test_joined_records_keep_their_offsets_and_end_at_a_refusal(seed: int) -> No
         assert server.node.high_watermark() + server.node.high_watermark("other") == refused
 
     serve(story)
+
+
+@run_by(serve, ServerLimits(shared_in_flight_count=50))
+async def test_misplaced_key_refuses_no_earlier_request(server: Serving) -> None:
+    # The cluster level rises with the first entries.
+    await server.node.append(b"first")
+    indexed = TopicSettings(configs=TopicConfigs(((KEY_INDEX, "true"),)))
+    admin = server.node.log.admin
+    await admin.create_topic("t", DEFAULT_LIMITS, partition_count=12, settings=indexed)
+    # The key "k" belongs to partition 8, and "id" to partition 7.
+    keys = [b"k"] * 54 + [b"id"]
+    server.node.holding = True
+    stream = server.log.ProduceStream()
+    for key in keys:
+        await stream.write(request(b"", topic="t", partition=8, key=key))
+    await server.node.until(lambda: held_count(server) == 50)
+    await round_trips(server)
+    # The last requests are waiting, so the node reads them in one step, behind a backlog.
+    server.node.release(10)
+    await server.node.until(lambda: len(server.node.appends.arguments) > len(server.node.proposed))
+    server.node.release()
+    assert [(await stream.read()).offset for _ in range(54)] == list(range(54))
+    assert "belongs to partition 7" in str((await refusal(stream.read())).error)
 
 
 @run_by(serve, ServerLimits(shared_in_flight_count=0))
