@@ -20,13 +20,13 @@ from tests.support.stories import simulated, wait_for_leader
 
 ATTEMPTS = "share.delivery.count.limit"
 LOCK = "share.record.lock.duration.ms"
+RESUMES = "distlog.resume.enable"
 TAKES = {TAKES_DEAD_LETTERS: "true"}
 OF_OPERATOR = {
     DEAD_LETTER_TOPIC: "private",
     ATTEMPTS: "12",
     LOCK: "7000",
     ISOLATION: "read_uncommitted",
-    "distlog.resume.enable": "false",
     "share.partition.max.record.locks": "50",
 }
 
@@ -70,6 +70,18 @@ async def test_defaults_fill_the_missing_values(cluster):
 
 
 @run_by(simulated, ONE)
+async def test_worker_makes_its_queue_resume(cluster):
+    async with client_of(cluster) as client:
+        await client.create_topic("t")
+        # As an embedded log of 0.11.0 has left it.
+        await client.configure_queue("q", {RESUMES: "false"})
+        await reject_all(client)
+        assert (await configs_of(client))[RESUMES] == "true"
+        await reject_all(client, configs={RESUMES: "false"})
+        assert (await configs_of(client))[RESUMES] == "false"
+
+
+@run_by(simulated, ONE)
 async def test_default_worker_never_discards(cluster):
     async with client_of(cluster) as client:
         for topic in "t", "u":
@@ -89,12 +101,12 @@ async def test_celery_changes_only_what_its_app_names(cluster):
     async with Program(cluster) as program:
         client = program.client
         await client.create_topic("private", configs=TAKES)
-        await client.configure_queue(name, OF_OPERATOR)
+        await client.configure_queue(name, OF_OPERATOR | {RESUMES: "false"})
         worker = await program.worker("q", "new", prefetch_count=1, settings=unset)
         await worker.send("q", "urgent", priority=9)
         await worker.send("new", "urgent", priority=9)
         await asyncio.sleep(1)
-        assert OF_OPERATOR.items() <= (await configs_of(client, name)).items()
+        assert (OF_OPERATOR | {RESUMES: "true"}).items() <= (await configs_of(client, name)).items()
         new = await client.describe_queue("app.queue.new")
         assert (new.configs[ATTEMPTS], new.configs[LOCK]) == ("10", "30000")
         assert (len(new.topics), new.dead_letter_topics) == (2, ("app.dead.new",))
