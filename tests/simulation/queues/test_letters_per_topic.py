@@ -9,7 +9,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.base.levels import LETTERS_PER_TOPIC_LEVEL
 from distlog.client.consuming.job import WorkerSettings
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, StorageFull
 from distlog.security.policy import Denial, Permission
 from distlog.server.common import findings
 from distlog.state.configs import TAKES_DEAD_LETTERS
@@ -26,6 +26,7 @@ from tests.simulation.shards.python_clients import PlainStubs
 from tests.simulation.shards.queue_jobs import Http, create, drain, put, state_of, stored
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
+from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.simulated_shards import sharded
 from tests.support.stories import THREE, simulated, wait_for_leader
 from tests.support.users import user_with
@@ -238,6 +239,38 @@ async def test_users_topic_of_letters_needs_only_the_shards_of_its_own_jobs(shar
         await fill(client)
         await reject_all(client)
         assert await letters(client) == APART
+
+
+@pytest.mark.parametrize("deleted", [[], ["t"], ["t", "t.dead"]], ids=str)
+@run_by(simulated, ONE)
+async def test_old_queue_of_one_topic_keeps_later_letters_apart(cluster, *, deleted):
+    async with client_of(cluster) as client:
+        await fill(client)
+        # This leaves the settings of a worker of the last release.
+        await reject_all(client, "t", dead_letters="t.dead")
+        await reject_all(client, "t")
+        for topic in deleted:
+            await client.delete_topic(topic)
+        async with asyncio.timeout(60):
+            await reject_all(client, "u")
+        assert await letters(client) == {name: APART[name] for name in APART.keys() - deleted}
+
+
+@run_by(simulated, ONE)
+async def test_old_queue_of_one_topic_drains_on_a_full_disk(cluster):
+    async with client_of(cluster) as client:
+        await fill(client)
+        await reject_all(client, "t", dead_letters="t.dead")
+        await fill(client)
+        # Another program takes all free space, and the allowance for changes of queues.
+        cluster.leader().node.reserve.give_up(RESERVE_SIZE * 3 // 4)
+        cluster.leader().fill_disk(0)
+        await asyncio.sleep(5)
+        with pytest.raises(StorageFull):
+            await client.configure_queue("other", {DEAD_LETTER_TOPIC: "t.dead"})
+        done = []
+        await client.queue("t", group="q", until_empty=True).run(lambda job: done.append(job.value))
+        assert done == [b"t"]
 
 
 def test_queue_of_the_last_release_mixes_until_the_doctors_remedy():

@@ -188,12 +188,29 @@ async def choose_dead_letters(log: ReplicatedLog, access: Access, offer: WorkerO
     """
     name = offer.queue
     named = offer.named_dead_letters
-    if DEAD_LETTER_TOPIC not in offer.configs or (named is None and offer.has_own_dead_letters):
+    is_default = named is None and offer.has_own_dead_letters
+    if is_default:
+        # A refusal, as on a full disk, must not stop the worker.  The next join tries again.
+        with contextlib.suppress(DistlogError):
+            await _mark_queue_of_one_topic(log, offer)
+    if DEAD_LETTER_TOPIC not in offer.configs or is_default:
         await provide_dead_letters(log, access, name, offer.topics)
     elif named == "" and set(log.queue_admin.topics(name)) <= set(offer.topics):
         # After a refusal, as on a full disk, the queue keeps its failed jobs until the next join.
         with contextlib.suppress(DistlogError):
             await log.queue_admin.let_discard(name)
+
+
+async def _mark_queue_of_one_topic(log: ReplicatedLog, offer: WorkerOffer) -> None:
+    """Give a queue dead letters per topic, if its only topic has its own TOPIC.dead anyway.
+
+    Otherwise a later topic would send its letters there too, even after the first one is deleted.
+    """
+    admin = log.queue_admin
+    topics = {*offer.topics, *admin.topics(offer.queue)}
+    stored = (admin.configs(offer.queue) or {}).get(DEAD_LETTER_TOPIC)
+    if admin.allows_letters_per_topic and set(map(own_dead_letters, topics)) == {stored}:
+        await admin.configure(offer.queue, {}, is_per_topic=True)
 
 
 def warn_of_conflicts(log: ReplicatedLog, offer: WorkerOffer) -> str:
