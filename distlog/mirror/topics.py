@@ -23,7 +23,7 @@ from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, TopicRange
 from distlog.client.topic_admin import list_available
-from distlog.errors import InvalidRequest, causes
+from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded, causes
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import RUNNING_COUNT_MAX, together
 from distlog.mirror.report import MirrorReport
@@ -238,18 +238,28 @@ class TopicCopier:
         marks = {MIRROR_SOURCE: source.source_id, MIRROR_SYNCED: str(now_ms)}
         followed = dict(sorted(settings.followed.items() - IMPLIED_CONFIGS.items()))
         try:
-            await self._client.create_topic(
-                source.name,
-                partition_count=len(source.ends),
-                configs=followed | settings.own | marks,
-                shards=self._options.shards,
-                exist_ok=True,
-            )
+            await self._create_topic(source, followed | settings.own | marks)
         except InvalidRequest as error:
             raise TopicStopped(f"it cannot be created: {error}") from None
         self.here[source.name] = await self._client.describe_topic(source.name)
         partitions = count_text(len(source.ends), "partition")
         self._report.say(f"topic {source.name}: created with {partitions}")
+
+    async def _create_topic(self, source: SourceTopic, configs: dict[str, str]) -> None:
+        try:
+            await self._client.create_topic(
+                source.name,
+                partition_count=len(source.ends),
+                configs=configs,
+                shards=self._options.shards,
+                exist_ok=True,
+            )
+        except DistlogError as error:
+            if not _may_refuse_index(error, configs):
+                raise
+            # The records matter more than their index.  `_configure` warns of the difference.
+            others = {name: value for name, value in configs.items() if name != KEY_INDEX}
+            await self._create_topic(source, others)
 
     async def _configure(self, copy: TopicCopy, settings: MirrorSettings) -> None:
         """Follow the source's settings, and its number of partitions."""
@@ -293,12 +303,16 @@ class TopicCopier:
                 f"topic {source.name} cannot have {key}={value} here, so {outcome}: {refusal}"
             )
 
-    async def _refusal(self, source: SourceTopic, configs: dict[str, str]) -> InvalidRequest | None:
+    async def _refusal(self, source: SourceTopic, configs: dict[str, str]) -> DistlogError | None:
         """Change settings, or return why the topic cannot have them."""
         try:
             await self._set(source, configs)
         except InvalidRequest as error:
             if error.cause == causes.MIRROR_SOURCE_DIFFERS:
+                raise
+            return error
+        except UpgradeNeeded as error:
+            if not _may_refuse_index(error, configs):
                 raise
             return error
         return None
@@ -465,6 +479,11 @@ def tombstones_text(name: str) -> str:
         f"to copy it again; or accept it with `distlog topic configure {name} --unset "
         f"{MIRROR_BEHIND}`"
     )
+
+
+def _may_refuse_index(error: DistlogError, configs: Mapping[str, str]) -> bool:
+    """Tell whether the key index may have caused this error, as below its cluster level."""
+    return KEY_INDEX in configs and isinstance(error, InvalidRequest | UpgradeNeeded)
 
 
 def _has_gap(batch: bytes) -> bool:

@@ -9,6 +9,7 @@ from distlog.state.configuration import CLUSTER_ID_LENGTH
 from tests.simulation.keys.keyed import INDEXED, key_in, values
 from tests.simulation.mirror.fake_source import Stored, simulated
 from tests.support.running import run_by
+from tests.support.stories import THREE
 
 
 @run_by(simulated)
@@ -47,3 +48,25 @@ async def test_flag_that_excludes_the_index_stops_no_topic(sites, *, name):
     await sites.run(2, configs={name: "true"})
     assert sites.count(f"--set {name}=true is left out")
     assert await values(sites.client, b"k") == [b"v"]
+
+
+@pytest.mark.parametrize("old_nodes", [THREE, ("n3",)], ids=["old leader", "new leader"])
+def test_target_without_indexes_copies_the_records(old_nodes):
+    async def story(sites):
+        client = sites.client
+        if old_nodes != THREE:
+            await client.transfer_leadership("n1")
+        sites.source.cluster_id = "a" * CLUSTER_ID_LENGTH
+        sites.source.create("new", 1, INDEXED)
+        sites.source.create("changed", 1, {})
+        await sites.run(2)
+        for name in "new", "changed":
+            _, logs, configs = sites.source.by_name[name]
+            configs.update(INDEXED)
+            logs[0].append(Stored(b"v", b"k"))
+        await sites.run(2)
+        for name in "new", "changed":
+            assert sites.count(f"topic {name} cannot have {KEY_INDEX}=true here")
+            assert [each.value async for each in client.consume(name, end="latest")] == [b"v"]
+
+    simulated(story, names=THREE, released=old_nodes)
