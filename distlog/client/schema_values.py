@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from distlog.client.arguments import check_integers, check_texts
+from distlog.client.process.forks import FORKS
 from distlog.client.schema_admin import (
     GivenSchema,
     SchemaMethods,
@@ -194,7 +195,13 @@ def parsed(version: SchemaVersion) -> Schema:
     source = SchemaSource(version.schema_type, version.text, tuple(references), version.descriptor)
     if version.schema_type == PROTOBUF:
         return _protobuf_schema(source)
-    return parse(source, lenient=True)
+    return _parse(source)
+
+
+def _parse(source: SchemaSource) -> Schema:
+    # The first schema of a format imports its libraries.
+    with FORKS.postponed():
+        return parse(source, lenient=True)
 
 
 @lru_cache(CACHED_MAX)
@@ -208,7 +215,7 @@ def _protobuf_schema(source: SchemaSource) -> ProtobufSchema:
     def reduce(message: Any) -> tuple[object, ...]:
         return _message, (source, message.DESCRIPTOR.full_name, message.SerializePartialToString())
 
-    schema = cast("ProtobufSchema", parse(source, lenient=True))
+    schema = cast("ProtobufSchema", _parse(source))
     for message_class in schema.message_classes.values():
         message_class.__reduce__ = reduce
     return schema

@@ -4,16 +4,43 @@ import contextlib
 import os
 import ssl
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from distlog.security.certificates import CertificateSet
 
+Guard = Callable[[], contextlib.AbstractContextManager[object]]
 
-def client_context(identity: CertificateSet) -> ssl.SSLContext:
+
+def client_context(
+    identity: CertificateSet, guard: Guard = contextlib.nullcontext
+) -> ssl.SSLContext:
     """Return a context that verifies the certificate's chain.  Raises OSError.
 
     The caller must check that the certificate names the host (`client/transport/host_names.py`).
+
+    Args:
+        guard: Surrounds each step that sets up the context or a connection.  OpenSSL takes global
+            locks in these steps, so a child that is forked meanwhile would hang at its handshake.
     """
+    with guard():
+        context = _new_context(identity)
+
+    class GuardedHandshake(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            with guard():
+                super().do_handshake()
+
+    def wrap_bio(*arguments: Any, **options: Any) -> ssl.SSLObject:
+        with guard():
+            return type(context).wrap_bio(context, *arguments, **options)
+
+    # No subclass of the context, because gevent may replace `ssl.SSLContext` at any time.
+    vars(context).update(sslobject_class=GuardedHandshake, wrap_bio=wrap_bio)
+    return context
+
+
+def _new_context(identity: CertificateSet) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.minimum_version = ssl.TLSVersion.TLSv1_2

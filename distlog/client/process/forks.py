@@ -40,8 +40,8 @@ SUPPORT_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
 GRPC_THREADS = (b"event_engine", b"grpc")
 # Since Linux 4.14, a child gets zeros in memory that has this advice.
 MADV_WIPEONFORK = 18
-# How long a new connection waits for a fork.  A signal handler may interrupt that fork's hooks, and
-# wait for the connection.
+# How long an event loop waits for a fork.  A signal handler may interrupt that fork's hooks, and
+# wait for the loop.
 LOCK_TIMEOUT_S = 2.0
 
 
@@ -118,6 +118,14 @@ class Forks:
         self._kept.add(each)
 
     @contextmanager
+    def postponed(self) -> Iterator[None]:
+        """Hold `lock`, or go on without it after LOCK_TIMEOUT_S.  For steps in an event loop."""
+        with ExitStack() as stack:
+            if self.lock.acquire(timeout=LOCK_TIMEOUT_S):
+                stack.callback(self.lock.release)
+            yield
+
+    @contextmanager
     def beginning(self) -> Iterator[None]:
         """Switch off gRPC's fork support while gRPC starts, unless the variable is already set.
 
@@ -127,9 +135,7 @@ class Forks:
             raise ClientForked
         self._has_used_grpcio = True
         # Groups and workers connect in threads of their own.
-        with ExitStack() as stack:
-            if self.lock.acquire(timeout=LOCK_TIMEOUT_S):
-                stack.callback(self.lock.release)
+        with self.postponed(), ExitStack() as stack:
             if SUPPORT_VARIABLE not in os.environ:
                 os.environ[SUPPORT_VARIABLE] = "0"
                 # Child programs must not inherit the variable.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import grpc.aio
 
 from distlog.base.tracing.spans import NO_TRACER, Attributes, Parent, Span, SpanKind, Tracer
+from distlog.client.process.forks import FORKS
 from distlog.client.transport.nodes import RemoteNode, UnaryCall, call_name
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import DistlogError
@@ -29,7 +30,8 @@ def tracer_of(provider: TracerProvider | None) -> Tracer:
     """
     if provider is None and "opentelemetry.trace" not in sys.modules:
         return NO_TRACER
-    from distlog.base.tracing import recording
+    with FORKS.lock:
+        from distlog.base.tracing import recording
 
     return recording.tracer_of(provider)
 

@@ -21,6 +21,7 @@ from distlog.base.addresses import (
     tls_variable,
 )
 from distlog.client.arguments import address_texts
+from distlog.client.process.forks import FORKS
 from distlog.client.transport.nodes import check_address
 from distlog.errors import InvalidRequest
 
@@ -60,7 +61,8 @@ def login_in_environment() -> tuple[str, str, str, bool]:
     if path:
         # Imported here, because most programs have no password file and need none of the
         # configuration code.
-        from distlog.security.key_files import read_password
+        with FORKS.lock:
+            from distlog.security.key_files import read_password
 
         password = read_password(PASSWORD_VARIABLE, path)
     is_trusted = os.environ.get(INSECURE_PASSWORDS_VARIABLE) == "true"
@@ -91,7 +93,8 @@ def server_credentials() -> grpc.ChannelCredentials | None:
         return None
     # Imported here, because most programs have no certificates and need none of the code that reads
     # them.
-    from distlog.client.tls import tls_credentials
+    with FORKS.lock:
+        from distlog.client.tls import tls_credentials
 
     return tls_credentials(ca, cert, key)
 

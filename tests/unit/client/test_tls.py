@@ -1,6 +1,7 @@
 """The client's side of TLS on both channels: renewed files, and the names of a node."""
 
 import shutil
+import ssl
 import time
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -12,6 +13,8 @@ import grpc.aio
 import pytest
 from cryptography.x509 import DNSName, IPAddress, UniformResourceIdentifier
 
+from distlog.client import tls
+from distlog.client.process.forks import FORKS
 from distlog.client.tls import RETRY_INTERVAL_S, RenewedFiles, tls_credentials
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.nodes import RemoteNode
@@ -65,6 +68,34 @@ async def answer(node):
 def replace_files(paths, new):
     shutil.copy(new.key, paths.key)
     shutil.copy(new.cert, paths.cert)
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [
+        (tls, "read_identity"),
+        (ssl.SSLContext, "load_cert_chain"),
+        (ssl.SSLContext, "wrap_bio"),
+        (ssl.SSLObject, "do_handshake"),
+    ],
+    ids=["files", "context", "connection", "handshake"],
+)
+async def test_forks_wait_for_tls_setup(owner, step, tmp_path, monkeypatch):
+    original = getattr(owner, step)
+    locked = set()
+
+    def observed(*arguments, **options):
+        locked.add(FORKS.lock._is_owned())
+        return original(*arguments, **options)
+
+    pki = Pki(tmp_path)
+    paths = pki.client("alice")
+    monkeypatch.setattr(FORKS, "lacks_grpcio", True)
+    async with serving(pki, pki.node("n1")) as address:
+        monkeypatch.setattr(owner, step, observed)
+        async with connected(address, tls_credentials(pki.ca, paths.cert, paths.key)) as node:
+            assert await answer(node) == "alice"
+    assert locked == {True}
 
 
 @pytest.mark.usefixtures("each_channel")

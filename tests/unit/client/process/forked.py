@@ -19,7 +19,8 @@ import grpc
 
 import distlog
 from distlog import Client, SyncClient
-from distlog.errors import ClientForked, Unreachable
+from distlog.client.process.forks import FORKS
+from distlog.errors import ClientForked, ConfigurationInvalid, Unreachable
 
 CHILD_TIMEOUT_S = 60
 
@@ -282,6 +283,29 @@ def fork_during_import_of_h2(topic):
 
     in_child(write_and_fork)
     assert values_in(log, topic) == {b"a": 2}
+
+
+def forks_wait_for_late_imports(topic):
+    import opentelemetry.trace  # noqa: F401
+
+    locked = {}
+
+    def note(event, arguments):
+        if event == "import" and arguments[0].startswith("distlog."):
+            locked[arguments[0]] = FORKS.lock._is_owned()
+
+    sys.addaudithook(note)
+    for variable in "DISTLOG_PASSWORD_FILE", "DISTLOG_TLS_CA":
+        os.environ[variable] = "missing"
+        with suppress(ConfigurationInvalid):
+            SyncClient()
+        del os.environ[variable]
+    with SyncClient() as log:
+        log.create_topic(topic)
+        log.write_frame(topic, log.scan(topic))
+        log.register_schema(f"{topic}-value", '"int"')
+        log.encoder(f"{topic}-value")
+    assert set(locked.values()) == {True}, locked
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ SLOW_PROGRAMS = (
     "children_of_billiard_flush",
     "child_frees_no_ended_call",
     "fork_during_import_of_h2",
+    "forks_wait_for_late_imports",
 )
 
 
