@@ -35,11 +35,16 @@ def passing_through(error, function, *, below):
     assert raised.value is error
 
 
-class Signal:
-    """Raises once, at the nth place where Python checks for signals: around a call."""
+def time_out():
+    raise TimeoutError
 
-    def __init__(self, number):
+
+class Signal:
+    """Runs a handler once, at the nth place where Python checks for signals: around a call."""
+
+    def __init__(self, number, handler=time_out):
         self.left_count = number
+        self._handler = handler
 
     def call(self, function, *arguments):
         # A collection runs finalizers, whose exceptions Python ignores.
@@ -60,4 +65,4 @@ class Signal:
         if event in ("call", "c_return") and not frame.f_code.co_filename.startswith(TESTS):
             self.left_count -= 1
             if self.left_count == -1:
-                raise TimeoutError
+                self._handler()

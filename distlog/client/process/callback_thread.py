@@ -18,6 +18,7 @@ from functools import partial
 from typing import Protocol
 
 from distlog.base.runtime import SystemClock
+from distlog.client.process.wakeup import Wakeup
 
 logger = logging.getLogger("distlog.client.callbacks")
 
@@ -67,9 +68,7 @@ class CallbackThread:
         self._thread = threading.Thread(target=self._work, name="distlog callbacks", daemon=True)
         # The first callback stays here while it runs.
         self.waiting: deque[Callback] = deque()
-        # Unlocked to wake the thread.  An Event would not do: `set` waits for a lock, which a
-        # caller may hold while its signal handler waits for the event loop.
-        self._posted = threading.Lock()
+        self._posted = Wakeup()
         # When the first callback began, or became due, on the monotonic clock.
         self._began_at = 0.0
         # The locks on which callers wait for the end of a callback.
@@ -98,13 +97,7 @@ class CallbackThread:
         if not self.waiting:
             self._began_at = SystemClock.monotonic()
         self.waiting.extend(callbacks)
-        self._wake()
-
-    def _wake(self) -> None:
-        if self._posted.locked():
-            # Another thread may have been faster.
-            with contextlib.suppress(RuntimeError):
-                self._posted.release()
+        self._posted.set()
 
     def post_aside(self, function: Callable[[], object]) -> None:
         """Queue a function for the second thread.  Only the event loop calls this."""
@@ -179,7 +172,7 @@ class CallbackThread:
     def end(self) -> None:
         """End the thread as soon as no callback waits."""
         self._is_ended = True
-        self._wake()
+        self._posted.set()
         if self._aside is not None:
             self._aside.end()
 
@@ -196,7 +189,7 @@ class CallbackThread:
     def _work(self) -> None:
         waiting = self.waiting
         while waiting or not self._is_ended:
-            self._posted.acquire()
+            self._posted.wait()
             while waiting:
                 self._began_at = SystemClock.monotonic()
                 try:

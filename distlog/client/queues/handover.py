@@ -119,8 +119,13 @@ class Outbox:
         elif self.is_collecting:
             return
         if not self._is_send_scheduled:
-            self._is_send_scheduled = True
-            self._status.call_soon(self._woken)
+            try:
+                self._is_send_scheduled = True
+                self._status.call_soon(self._woken)
+            except BaseException:
+                # A signal handler has raised, perhaps before the wake-up was scheduled.
+                self._is_send_scheduled = False
+                raise
 
     @property
     def is_collecting(self) -> bool:
