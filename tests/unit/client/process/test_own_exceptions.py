@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import sys
 import threading
 from functools import partial
 
@@ -42,6 +43,34 @@ def test_real_signal_ends_the_call_first(thread):
     finally:
         signal.signal(signal.SIGUSR2, before)
     assert has_ended.is_set()
+
+
+def test_two_signals_at_once_end_the_call(thread):
+    numbers = signal.SIGUSR1, signal.SIGUSR2
+    caller = threading.main_thread().ident
+    has_ended = threading.Event()
+
+    def give_up(*_):
+        raise TimeoutError("mine")
+
+    async def work():
+        while sys._current_frames()[caller].f_code.co_name != "wait_briefly":  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        for number in numbers:
+            signal.pthread_kill(caller, number)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            has_ended.set()
+
+    before = {number: signal.signal(number, give_up) for number in numbers}
+    try:
+        with pytest.raises(TimeoutError, match="mine"):
+            thread.run(work())
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+    assert has_ended.wait(20)
 
 
 @pytest.mark.parametrize("kind", KINDS)
