@@ -2,7 +2,8 @@
 
 The consumer's event loop adds batches while the program waits.  Between these waits the program
 takes records in its own thread, where a signal handler may raise after any call.  Such an exception
-neither loses nor repeats a record.
+neither loses nor repeats a record.  A second handler may raise before `put_back` has begun, so its
+callers first drop `records`.  The next request then does the work.
 """
 
 from collections import deque
@@ -53,6 +54,8 @@ class Arrivals:
 
     def count(self, enough: int) -> int:
         """Return the number of records that have arrived.  Counting stops at `enough`."""
+        if self.records is NO_RECORDS:
+            self.put_back()
         if not length_hint(self.records):
             self.records = iter(list(self.records))
         count = length_hint(self.records)
@@ -76,6 +79,7 @@ class Arrivals:
                 if not self._open_batch():
                     return None
         except BaseException:
+            self.records = NO_RECORDS
             self.put_back()
             raise
         self.last = record
@@ -99,6 +103,7 @@ class Arrivals:
         except BaseException:
             if not self.is_closed:
                 self._batch, self.last, self._batches = before
+                self.records = NO_RECORDS
                 for batch in reversed(self._batches):
                     self.positions[batch.partition] = batch.wanted.start
                 self.put_back()
@@ -123,6 +128,8 @@ class Arrivals:
 
     def _open_batch(self) -> bool:
         """Go from the finished batch to the next one; return False if that has not arrived."""
+        if self.records is NO_RECORDS:
+            self.put_back()
         if not self._batches:
             return False
         self._advance(self._batch)
