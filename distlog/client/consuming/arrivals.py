@@ -90,12 +90,9 @@ class Arrivals:
         records: list[Record] = []
         before = self._batch, self.last, self._batches.copy()
         try:
-            while len(records) < count_max and not self.is_stopped:
-                if part := list(islice(self.records, count_max - len(records))):
-                    self.last = part[-1]
-                    records += part
-                elif not self._open_batch():
-                    break
+            # The loop must not stand here.  Python 3.14 checks for signals at a loop's jump back,
+            # and a `try` in the same function does not always cover that jump.
+            self._fill(records, count_max)
         except AnswerInvalid:
             # The position has passed these records.  The next call raises the error.
             if not records:
@@ -109,6 +106,14 @@ class Arrivals:
                 self.put_back()
             raise
         return records
+
+    def _fill(self, records: list[Record], count_max: int) -> None:
+        while len(records) < count_max and not self.is_stopped:
+            if part := list(islice(self.records, count_max - len(records))):
+                self.last = part[-1]
+                records += part
+            elif not self._open_batch():
+                break
 
     def put_back(self) -> None:
         """Make the current batch an arrived one, from behind the last returned record on.
