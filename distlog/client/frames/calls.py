@@ -36,6 +36,14 @@ CHECKED_SIZE = 256 << 20
 ROW_SIZE = 200
 
 
+def load_arrow() -> None:
+    """Let pyarrow import pandas now, as it does for its first array.
+
+    pyarrow holds a lock meanwhile, for which a forked child would wait for ever.
+    """
+    pa.array([])
+
+
 class JsonValues:
     """The format "json"."""
 

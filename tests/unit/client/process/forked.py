@@ -291,7 +291,7 @@ def forks_wait_for_late_imports(topic):
     locked = {}
 
     def note(event, arguments):
-        if event == "import" and arguments[0].startswith("distlog."):
+        if event == "import" and arguments[0].startswith(("distlog.", "pandas")):
             locked[arguments[0]] = FORKS.lock._is_owned()
 
     sys.addaudithook(note)
@@ -302,6 +302,7 @@ def forks_wait_for_late_imports(topic):
         del os.environ[variable]
     with SyncClient() as log:
         log.create_topic(topic)
+        log.produce(topic, b"a")
         log.write_frame(topic, log.scan(topic))
         log.register_schema(f"{topic}-value", '"int"')
         log.encoder(f"{topic}-value")
