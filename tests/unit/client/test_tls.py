@@ -2,7 +2,9 @@
 
 import shutil
 import ssl
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from ipaddress import ip_address
@@ -96,6 +98,30 @@ async def test_forks_wait_for_tls_setup(owner, step, tmp_path, monkeypatch):
         async with connected(address, tls_credentials(pki.ca, paths.cert, paths.key)) as node:
             assert await answer(node) == "alice"
     assert locked == {True}
+
+
+async def test_interrupted_fork_delays_a_connection_only_briefly(tmp_path, monkeypatch):
+    """A signal handler can run in a fork's hooks, and wait there for the client."""
+    pki = Pki(tmp_path)
+    paths = pki.client("alice")
+    monkeypatch.setattr(FORKS, "lacks_grpcio", True)
+    monkeypatch.setattr("distlog.client.process.forks.LOCK_TIMEOUT_S", 0)
+    has_connected = threading.Event()
+
+    def stay_in_fork():
+        was_in_time = has_connected.wait(20)
+        FORKS.lock.release()
+        return was_in_time
+
+    async with serving(pki, pki.node("n1")) as address:
+        credentials = tls_credentials(pki.ca, paths.cert, paths.key)
+        with ThreadPoolExecutor(1) as forking:
+            forking.submit(FORKS.lock.acquire).result()
+            fork = forking.submit(stay_in_fork)
+            async with connected(address, credentials) as node:
+                assert await answer(node) == "alice"
+            has_connected.set()
+    assert fork.result()
 
 
 @pytest.mark.usefixtures("each_channel")
