@@ -1,9 +1,12 @@
 """Raises an exception where a signal handler of the program could raise it."""
 
+import _thread
 import gc
 import sys
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from signal import SIGUSR2
 
 import pytest
 
@@ -37,6 +40,12 @@ def passing_through(error, function, *, below):
 
 def time_out():
     raise TimeoutError
+
+
+class LateSignal:
+    """Sends SIGUSR2 when it is freed, without running Python code."""
+
+    __del__ = staticmethod(partial(_thread.interrupt_main, SIGUSR2))
 
 
 class Signal:

@@ -6,6 +6,8 @@ import sys
 from itertools import count
 from operator import itemgetter
 from random import Random
+from signal import SIGUSR2
+from signal import signal as set_handler
 from types import SimpleNamespace
 
 import pytest
@@ -30,7 +32,7 @@ from distlog.errors import (
     TopicNotFound,
 )
 from distlog.records.delays import DELIVER_AT
-from tests.support.interruptions import Signal
+from tests.support.interruptions import LateSignal, Signal, time_out
 
 RECORD = {"value": b"", "key": None, "headers": (), "partition": None, "timestamp_ms": None}
 UNUSUAL = [
@@ -228,6 +230,31 @@ async def test_interrupted_burst_takes_each_record_once():
         assert await state_after(signal) == expected, number
         if signal.left_count >= 0:
             break
+
+
+async def test_signal_between_two_records_takes_each_once():
+    def add_and_signal(*arguments):
+        del intake._add_item
+        intake._add_item(*arguments)
+        _late = LateSignal()
+
+    producer = producer_with(BatchLimits(), 2)
+    intake = producer.admission.intake
+    # As with several shards, the intake takes one record at a time.
+    producer.pipeline.only = None
+    for number in range(6):
+        give(producer, key=b"%d" % number)
+    intake._add_item = add_and_signal
+    before = set_handler(SIGUSR2, lambda *_: time_out())
+    try:
+        with pytest.raises(TimeoutError):
+            intake.take_ready()
+    finally:
+        set_handler(SIGUSR2, before)
+    intake.take_ready()
+    (window,) = producer.pipeline.windows
+    assert window.record_count == 6
+    await stop(producer)
 
 
 async def test_record_behind_a_waiting_call_cannot_be_cancelled():
