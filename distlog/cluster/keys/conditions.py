@@ -127,11 +127,9 @@ class KeyConditions:
                 return damage
             lacking_space = replica.raft.followers.lacking_space()
             try:
-                self._transfer = replica.transfer_leadership(avoid=lacking_space)
+                self._transfer = replica.hand_over(lacking_space)
             except LeadershipNotTransferred:
                 return damage
-            # Discard the result: the caller's retry sees which node leads.
-            self._transfer.add_done_callback(lambda done: done.cancelled() or done.exception())
             self._transfer_began_at = now_s
             logger.warning(
                 "damage keeps the leader from checking a key, so it transfers leadership path=%s",
