@@ -45,6 +45,19 @@ from tests.support.stories import cut_off, followers, simulated, wait_for_leader
 ONE = ("n1",)
 
 
+def watch_reads(monkeypatch):
+    """Return a list that gets the offset of each further read of a segment."""
+    offsets = []
+    read = Segment.read
+
+    def counted(segment, offset, size_max):
+        offsets.append(offset)
+        return read(segment, offset, size_max)
+
+    monkeypatch.setattr(Segment, "read", counted)
+    return offsets
+
+
 @run_by(simulated)
 async def test_every_node_returns_a_keys_records_despite_collisions(cluster, *, monkeypatch):
     monkeypatch.setattr(runs, "key_hash", lambda key: len(key) % 2)
@@ -200,14 +213,7 @@ async def test_large_batch_is_read_once(cluster, *, has_aborts, monkeypatch):
             end = await open_transaction(cluster.leader().log, b"other")
             await end(commit=False)
         assert (await client.last_record("t", b"k0")).value == b"398"
-        offsets = []
-        read = Segment.read
-
-        def counted(segment, offset, size_max):
-            offsets.append(offset)
-            return read(segment, offset, size_max)
-
-        monkeypatch.setattr(Segment, "read", counted)
+        offsets = watch_reads(monkeypatch)
         assert await values(client, b"k1") == [each.value for each in written[1::2]]
         assert offsets == [1]
 
@@ -394,14 +400,7 @@ async def test_last_record_reads_a_batch_of_collisions_twice_at_most(cluster, *,
         async with client.producer("t") as producer:
             await producer.produce_batch([NewRecord(b"v", b"hot")] * 400)
         assert await client.last_record("t", b"hot")
-        offsets = []
-        read = Segment.read
-
-        def counted(segment, offset, size_max):
-            offsets.append(offset)
-            return read(segment, offset, size_max)
-
-        monkeypatch.setattr(Segment, "read", counted)
+        offsets = watch_reads(monkeypatch)
         assert await client.last_record("t", b"k") is None
         assert offsets == [399, 398]
 
