@@ -17,11 +17,10 @@ from benchmarks.harness.peer_clusters import etcd_cluster, missing_peers
 from benchmarks.harness.processes import OtherLoad, processor_s
 from benchmarks.harness.program import Bench, bench_of, in_turns, method_of, parser_of
 from benchmarks.harness.releases import Version
-from benchmarks.stubs.clients import GoClient, Load, Target, go_client, python_writes
+from benchmarks.stubs.clients import ETCD, GoClient, Load, Target, go_client, python_writes
 
 TURN_S = 0.5
 OURS = "distlog"
-ETCD = "etcd"
 # The least ratio to etcd's rate.
 TARGETS = {
     Load("`ProduceStream`, 256 in flight", "ProduceStream", 256): 0.85,
@@ -47,11 +46,13 @@ STORE = Load("the records for the reads", "Store", 50)
 System = Mapping[str, Target]
 
 
-def distlog_system(bench: Bench, version: Version) -> System:
+def distlog_system(bench: Bench, commit: str | None = None) -> System:
     def target(cluster: BenchCluster, role: str, pki: str = "") -> Target:
         names = cluster.roles()
-        return Target(cluster.address(names[role]), cluster.pids[names["leader"]], pki=pki)
+        address = cluster.address(names[role])
+        return Target(commit or OURS, address, cluster.pids[names["leader"]], pki)
 
+    version = Version(bench.directory, commit)
     plain = bench.enter_context(version.cluster())
     secured = bench.enter_context(version.cluster(with_tls=True))
     plain.call(lambda client: client.create_topic("stored"))
@@ -68,7 +69,7 @@ def etcd_system(bench: Bench) -> System:
     root = bench.directory / ETCD
     root.mkdir()
     cluster = bench.enter_context(etcd_cluster(root))
-    leader = Target(cluster.leader_address, cluster.leader_pid, is_etcd=True)
+    leader = Target(ETCD, cluster.leader_address, cluster.leader_pid)
     follower = leader._replace(address=cluster.follower_address)
     return {"": leader, "python": leader, "relayed": follower}
 
@@ -92,9 +93,9 @@ def unit_of(load: Load) -> str:
 def measure(bench: Bench, release: str | None = None) -> dict[Load, dict[str, list[float]]]:
     """Return the runs of each load, by system."""
     client = bench.enter_context(go_client())
-    systems = {OURS: distlog_system(bench, Version(bench.directory)), ETCD: etcd_system(bench)}
+    systems = {OURS: distlog_system(bench), ETCD: etcd_system(bench)}
     if release:
-        systems[release] = distlog_system(bench, Version(bench.directory, release))
+        systems[release] = distlog_system(bench, release)
     for system in systems.values():
         client.run(STORE, system[""], 0)
     seconds = bench.size(0.01, TURN_S)

@@ -17,6 +17,7 @@ from benchmarks.harness.pages import ROOT
 from distlog.api.log.v1 import log_pb2
 
 GO_BUILD = ROOT / "build" / "stubs"
+ETCD = "etcd"
 
 
 class Load(NamedTuple):
@@ -34,10 +35,11 @@ class Load(NamedTuple):
 class Target(NamedTuple):
     """The node that a load calls."""
 
+    # The name of the node's system, as in the tables.
+    system: str
     address: str
     # The process of the leader.
     pid: int
-    is_etcd: bool = False
     # The directory of the certificates; "" without TLS.
     pki: str = ""
 
@@ -52,7 +54,7 @@ class GoClient:
         """Return the number of records, and the seconds that they took."""
         order = {
             "Address": target.address,
-            "IsEtcd": target.is_etcd,
+            "IsEtcd": target.system == ETCD,
             "Connections": load.connections,
             "Pki": target.pki,
             "Call": load.call,
@@ -64,7 +66,7 @@ class GoClient:
         assert self._process.stdout is not None
         print(json.dumps(order), file=self._process.stdin, flush=True)
         if not (answer := self._process.stdout.readline()):
-            raise SystemExit(f"the Go client has failed at: {load.label}")
+            raise SystemExit(f"the Go client has failed at {target.system}: {load.label}")
         count, taken_s = answer.split()
         return int(count), float(taken_s)
 
@@ -84,7 +86,7 @@ async def python_writes(load: Load, target: Target, seconds: float) -> tuple[int
     value = os.urandom(load.size)
     path = "/log.v1.Log/Produce"
     request = log_pb2.ProduceRequest(record=value).SerializeToString()
-    if target.is_etcd:
+    if target.system == ETCD:
         # A PutRequest has the key and the value in the same fields as a header.
         path = "/etcdserverpb.KV/Put"
         request = log_pb2.Header(name="python", value=value).SerializeToString()
