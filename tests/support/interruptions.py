@@ -2,11 +2,11 @@
 
 import _thread
 import gc
+import signal
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from signal import SIGUSR2
 
 import pytest
 
@@ -38,14 +38,24 @@ def passing_through(error, function, *, below):
     assert raised.value is error
 
 
-def time_out():
+@contextmanager
+def handling(handler, *numbers):
+    """Give these signals to `handler` during the block."""
+    with ExitStack() as stack:
+        for number in numbers:
+            before = signal.signal(number, handler)
+            stack.callback(signal.signal, number, before)
+        yield
+
+
+def time_out(*_):
     raise TimeoutError
 
 
 class LateSignal:
     """Sends SIGUSR2 when it is freed, without running Python code."""
 
-    __del__ = staticmethod(partial(_thread.interrupt_main, SIGUSR2))
+    __del__ = staticmethod(partial(_thread.interrupt_main, signal.SIGUSR2))
 
 
 class Signal:

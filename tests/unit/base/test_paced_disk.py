@@ -15,6 +15,7 @@ import pytest
 from distlog.base import paced_disk
 from distlog.base.paced_disk import DESCRIPTORS_PART, WAIT_MAX_S, PacedDisk
 from distlog.errors import DescriptorsExhausted, DiskFailed
+from tests.support.interruptions import handling
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has leases")
 
@@ -193,12 +194,9 @@ def test_program_that_breaks_the_lease_does_not_end_the_process(
                 os.open(path, os.O_RDONLY | os.O_NONBLOCK)
 
     monkeypatch.setattr(fcntl, "fcntl", breaking)
-    before = signal.signal(signal.SIGIO, lambda number, _: signals.append(number))
-    try:
+    with handling(lambda number, _: signals.append(number), signal.SIGIO):
         disk.remove(path)
         assert disk.is_pausing.wait(TIMEOUT_S)
-    finally:
-        signal.signal(signal.SIGIO, before)
     assert signals == []
 
 

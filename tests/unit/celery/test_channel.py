@@ -20,6 +20,7 @@ from distlog.celery.bridge.private_queues import QUEUE_SIZE_MAX
 from distlog.celery.launcher import start_bridge
 from distlog.celery.settings import settings_of
 from distlog.testing import node
+from tests.support.interruptions import handling
 from tests.support.issuer import AUDIENCE, running_issuer
 from tests.system.celery.project import wait
 
@@ -262,14 +263,13 @@ def test_interrupted_call_confuses_no_later_one(connection, distlog):
 
     send(connection, 1)
     distlog.pause()
-    previous = signal.signal(signal.SIGUSR1, interrupt)
     main = threading.main_thread().ident
     try:
-        threading.Timer(0.5, signal.pthread_kill, (main, signal.SIGUSR1)).start()
-        with pytest.raises(KeyboardInterrupt):
-            send(connection, 2)
+        with handling(interrupt, signal.SIGUSR1):
+            threading.Timer(0.5, signal.pthread_kill, (main, signal.SIGUSR1)).start()
+            with pytest.raises(KeyboardInterrupt):
+                send(connection, 2)
     finally:
-        signal.signal(signal.SIGUSR1, previous)
         distlog.resume()
     assert JOBS(connection).queue_declare().message_count == 2
 

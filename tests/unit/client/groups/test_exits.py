@@ -15,6 +15,7 @@ import pytest
 from distlog import Client, SyncClient
 from distlog.errors import InvalidRequest
 from distlog.testing import Cluster
+from tests.support.interruptions import handling
 from tests.support.running import TEST_TIMEOUT_S, run
 from tests.unit.client.groups import exits
 
@@ -48,9 +49,8 @@ def fill(log: SyncClient, topic: str) -> None:
 @pytest.fixture
 def ctrl_c() -> Iterator[None]:
     """Restore Python's handler, which a test run in the background lacks."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
+    with handling(signal.default_int_handler, signal.SIGINT):
+        yield
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from distlog.client.consuming.job import Confirmation
 from distlog.client.process.loop_thread import LoopThread
-from tests.support.interruptions import passing_through
+from tests.support.interruptions import handling, passing_through
 
 KINDS = [TimeoutError, OSError, RuntimeError]
 
@@ -36,12 +36,8 @@ def test_real_signal_ends_the_call_first(thread):
         finally:
             has_ended.set()
 
-    before = signal.signal(signal.SIGUSR2, give_up)
-    try:
-        with pytest.raises(TimeoutError, match="mine"):
-            thread.run(work())
-    finally:
-        signal.signal(signal.SIGUSR2, before)
+    with handling(give_up, signal.SIGUSR2), pytest.raises(TimeoutError, match="mine"):
+        thread.run(work())
     assert has_ended.is_set()
 
 
@@ -63,13 +59,8 @@ def test_two_signals_at_once_end_the_call(thread):
         finally:
             has_ended.set()
 
-    before = {number: signal.signal(number, give_up) for number in numbers}
-    try:
-        with pytest.raises(TimeoutError, match="mine"):
-            thread.run(work())
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
+    with handling(give_up, *numbers), pytest.raises(TimeoutError, match="mine"):
+        thread.run(work())
     assert has_ended.wait(20)
 
 

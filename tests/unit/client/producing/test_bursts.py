@@ -7,7 +7,6 @@ from itertools import count
 from operator import itemgetter
 from random import Random
 from signal import SIGUSR2
-from signal import signal as set_handler
 from types import SimpleNamespace
 
 import pytest
@@ -32,7 +31,7 @@ from distlog.errors import (
     TopicNotFound,
 )
 from distlog.records.delays import DELIVER_AT
-from tests.support.interruptions import LateSignal, Signal, time_out
+from tests.support.interruptions import LateSignal, Signal, handling, time_out
 
 RECORD = {"value": b"", "key": None, "headers": (), "partition": None, "timestamp_ms": None}
 UNUSUAL = [
@@ -245,12 +244,8 @@ async def test_signal_between_two_records_takes_each_once():
     for number in range(6):
         give(producer, key=b"%d" % number)
     intake._add_item = add_and_signal
-    before = set_handler(SIGUSR2, lambda *_: time_out())
-    try:
-        with pytest.raises(TimeoutError):
-            intake.take_ready()
-    finally:
-        set_handler(SIGUSR2, before)
+    with handling(time_out, SIGUSR2), pytest.raises(TimeoutError):
+        intake.take_ready()
     intake.take_ready()
     (window,) = producer.pipeline.windows
     assert window.record_count == 6

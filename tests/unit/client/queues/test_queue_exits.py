@@ -12,6 +12,7 @@ import pytest
 
 from distlog.errors import InvalidRequest
 from distlog.testing import Cluster
+from tests.support.interruptions import handling
 from tests.support.running import TEST_TIMEOUT_S
 from tests.unit.client.groups import exits
 from tests.unit.client.groups.exits import BREAK, CLOSED, INTERRUPT, KILLED, RETURN
@@ -65,13 +66,10 @@ def test_exit(
         raised |= {INTERRUPT: KeyboardInterrupt} | (
             {CLOSED: InvalidRequest} if style == "loop" else {}
         )
+        ending = pytest.raises(raised[way]) if way in raised else contextlib.nullcontext()
         # A test run in the background lacks Python's handler.
-        before = signal.signal(signal.SIGINT, signal.default_int_handler)
-        try:
-            with pytest.raises(raised[way]) if way in raised else contextlib.nullcontext():
-                queue_exits.run_worker(kind, style, place, topic, way)
-        finally:
-            signal.signal(signal.SIGINT, before)
+        with handling(signal.default_int_handler, signal.SIGINT), ending:
+            queue_exits.run_worker(kind, style, place, topic, way)
     left: dict[bytes, int] = {}
     with exits.opened("sync", place) as log:
         jobs = log.queue(topic, group=topic, until_empty=True, **queue_exits.OPTIONS)
