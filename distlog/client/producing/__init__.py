@@ -42,8 +42,8 @@ Invariants:
 
 - A call or a record in the intake waits only for those with lower serials, so none waits for ever.
 - A block that the log may hold keeps its identity and its sequence, so no retry writes it twice.
-- A record's serial is in the intake, a block or a loss until the record is acknowledged.  The next
-  place takes the serial before the previous one drops it.
+- A record's serial is in a line, the intake, a block or a loss until the record is acknowledged.
+  The next place takes the serial before the previous one drops it.
 - After a failure, a producer writes no later record, unless the program has chosen
   `stop_on_failure=False`, or the record was refused for its size or its partition.
 

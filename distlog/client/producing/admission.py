@@ -3,10 +3,13 @@
 `take` is the route of a call: it waits in line, yields, waits for room, and adds its record.
 `offer` is the only shortcut, and no guarantee depends on it: the record joins a burst.
 A call that is cancelled while it waits has taken no record.
+
+A record gets its serial when its call begins.  Another task may end the input during the wait.
 """
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 
 from distlog.client.arguments import Instant, check_type, key_of, record_time, several, whole_number
 from distlog.client.producing.accumulator import Accumulator, EncodedRecord, encode
@@ -18,7 +21,7 @@ from distlog.client.producing.pipeline import Pipeline
 from distlog.client.producing.window import BATCH_SIZE_MAX, RECORD_COST
 from distlog.client.records import PLAIN, stored_form
 from distlog.client.values import NULL, GivenHeaders, NewRecord
-from distlog.errors import InvalidRequest, PartitionNotFound, RecordTooLarge
+from distlog.errors import DistlogError, InvalidRequest, PartitionNotFound, RecordTooLarge
 from distlog.records.block import PREFIX_SIZE
 from distlog.records.kafka.packing import NO_TIME
 
@@ -35,12 +38,12 @@ Row = tuple[bytes | None, bytes | None, GivenHeaders, int | None, int | None]
 
 
 class Admission:
-    """The entrance of one producer.  Only its event loop calls these methods."""
+    """The entrance of one producer.  Other threads only read `oldest_serial`."""
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._loop = asyncio.get_running_loop()
-        self._lines = Lines(on_leave=lambda: self.intake.notify())
+        self._lines = Lines(self._left)
         self.accumulator = Accumulator(pipeline)
         self.intake: Intake = Intake(pipeline, self.accumulator, self._lines)
         # A burst is smaller than a block, so the caller still yields after each block.
@@ -48,6 +51,23 @@ class Admission:
         self._count_max = pipeline.limits.record_count_max - 1
         # When a call yields to the event loop next.
         self._yield_at = self._loop.time() + YIELD_INTERVAL_S
+        pipeline.on_stop = self._stopped
+
+    @property
+    def oldest_serial(self) -> float:
+        """The serial of the oldest record that waits for a window; infinite if there is none."""
+        return min(self._lines.oldest_holding, self.intake.oldest_serial)
+
+    def close(self) -> None:
+        """Report the waiting calls as turned down now, although they raise only when they wake."""
+        self.intake.close()
+        self._lines.release_all(self._pipeline.turn_down)
+        self._pipeline.backlog.changed()
+
+    def _stopped(self, error: DistlogError) -> None:
+        # Consumers soon stop asking this producer, so a later record would hold back no commit.
+        self.close()
+        self.intake.fail_all(error)
 
     # --- One record ---
 
@@ -55,13 +75,13 @@ class Admission:
         """Take a record after any wait that it needs, and return its serial."""
         record, _, _, key, partition = encoded
         with self._join_line(key, partition, len(record) + ITEM_COST) as ticket:
+            self._lines.hold(ticket.serial)
             await self._until_turn(ticket)
             await self._pipeline.let_send()
             chosen = await self.accumulator.prepare(encoded)
             self._pipeline.check_working()
-            serial = self._pipeline.next_serial()
-            self.accumulator.add(encoded, sink, serial, chosen)
-            return serial
+            self.accumulator.add(encoded, sink, ticket.serial, chosen)
+            return ticket.serial
 
     def offer(self, encoded: EncodedRecord, sink: Sink) -> bool:
         """Put a busy producer's record into the intake, or return False if `take` must take it.
@@ -153,6 +173,7 @@ class Admission:
         # Only with several shards does the key decide where the batch waits.
         key = next(_keys_of(records), None) if pipeline.spread or self._lines.count else None
         with self._join_line(key, partition, size + RECORD_COST * len(values)) as ticket:
+            self._lines.hold(ticket.serial)
             await self._until_turn(ticket)
             largest = max(values, key=len)
             chosen = await self.accumulator.prepare((largest, form, False, key, partition))
@@ -161,12 +182,11 @@ class Admission:
             sender = pipeline.sender_of[chosen]
             if not len(sender.window):
                 sender.begin()
-            serial = pipeline.next_serial()
             if partition is not None:
-                pipeline.named_serials.add(serial)
-            sender.window.add_batch(values, form, sink, chosen, serial)
+                pipeline.named_serials.add(ticket.serial)
+            sender.window.add_batch(values, form, sink, chosen, ticket.serial)
             sender.begin_block()
-            return serial
+            return ticket.serial
 
     def _common_partition(
         self, records: Sequence[bytes | NewRecord], named: int | None, chosen: int | None
@@ -183,15 +203,19 @@ class Admission:
 
     async def take_many(self, values: Iterable[bytes]) -> None:
         """Do the work of `produce_many`."""
+        pipeline = self._pipeline
         # The size of the values is unknown, so `offer` must put no record behind them.
         with self._join_line(None, None, OFFERED_SIZE_MAX) as ticket:
+            # An iterator may read a consumer, so a value gets its serial after it was computed.
+            serials = iter(pipeline.next_serial, None)
+            if isinstance(values, list | tuple):
+                self._lines.hold(ticket.serial)
+                serials = chain(pipeline.backlog.next_serials(len(values)), serials)
             await self._until_turn(ticket)
             numbered: Iterable[tuple[bytes, int]]
-            if isinstance(values, list | tuple) and self._pipeline.partition_count == 1:
-                numbered = self._fill_blocks(values)
+            if isinstance(values, list | tuple) and pipeline.partition_count == 1:
+                numbered = self._fill_blocks(values, serials)
             else:
-                # A generator may read a consumer, so a value gets its serial after it was computed.
-                serials = iter(self._pipeline.next_serial, None)
                 numbered = zip(several("values", values), serials, strict=False)
             await self._take_numbered(numbered)
 
@@ -237,18 +261,21 @@ class Admission:
             if window.add(record, form, None, partition, serial):
                 sender.begin_block()
 
-    def _fill_blocks(self, values: Sequence[bytes]) -> Iterator[tuple[bytes, int]]:
+    def _fill_blocks(
+        self, values: Sequence[bytes], serials: Iterator[int]
+    ) -> Iterator[tuple[bytes, int]]:
         """Put most values straight into the open block, and yield the others."""
         pipeline = self._pipeline
         index = 0
         while index < len(values):
-            yield values[index], pipeline.next_serial()
+            serial = next(serials)
+            yield values[index], serial
             index += 1
             sender = pipeline.sender_of[0]
             window = sender.window
             # After a cut, `_take_numbered` must first let the sender work.
             if pipeline.partition_count == 1 and window.next_sequence == sender.noticed_sequence:
-                index = window.fill(values, index, pipeline.record_size_max, pipeline.next_serial())
+                index = window.fill(values, index, pipeline.record_size_max, serial)
 
     # --- Waiting in line ---
 
@@ -256,6 +283,16 @@ class Admission:
         pipeline = self._pipeline
         pipeline.check_working()
         return self._lines.join(pipeline.next_serial(), key, partition, size, pipeline.spread)
+
+    def _left(self, serial: int) -> None:
+        """Wake whatever may have waited for the call with this serial."""
+        pipeline = self._pipeline
+        self.intake.notify()
+        if serial < self.intake.hurried_serial:
+            pipeline.end_linger()
+        # Otherwise the acknowledgement of a block wakes the consumers.
+        if serial < pipeline.serials.oldest:
+            pipeline.backlog.changed()
 
     async def _until_turn(self, ticket: Ticket) -> None:
         """Wait until the records of all earlier calls are taken.

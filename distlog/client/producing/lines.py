@@ -5,6 +5,8 @@ has several shards, the records that may go to any partition have a line of thei
 
 Only the first call of a line waits for the producer.  If all did, each acknowledged block would
 wake every call of a large `gather`.
+
+The records of a waiting call may be results, so the call *holds back* commits as they would.
 """
 
 import asyncio
@@ -24,9 +26,10 @@ Shards = Mapping[int, object]
 
 
 class Lines:
-    """The lines of one producer.  Only its event loop uses them."""
+    """The lines of one producer.  Other threads only read `oldest_holding`."""
 
-    def __init__(self, on_leave: Callable[[], None]) -> None:
+    def __init__(self, on_leave: Callable[[int], None]) -> None:
+        """`on_leave` gets the serial of each call that has left."""
         self._on_leave = on_leave
         # The number of calls in all lines, and the memory that their records will take, in bytes.
         self.count = 0
@@ -35,6 +38,10 @@ class Lines:
         # Names the line of each partition; empty if there is only one line.  It stays the same
         # while calls wait, so that no call gets ahead because its partition has moved.
         self._shards: Shards = {}
+        # The serials of the calls that hold back commits, in ascending order.
+        self._holding: OrderedDict[int, None] = OrderedDict()
+        # The first of these serials; infinite if there is none.
+        self.oldest_holding: float = math.inf
 
     @property
     def oldest_serial(self) -> float:
@@ -53,6 +60,19 @@ class Lines:
         self.size += size
         return Ticket(self, line, serial, size)
 
+    def hold(self, serial: int) -> None:
+        """Hold back commits for the call that has joined last, until it leaves."""
+        if not self._holding:
+            self.oldest_holding = serial
+        self._holding[serial] = None
+
+    def release_all(self, turn_down: Callable[[list[int]], None]) -> None:
+        """Let a loss take over the serials of all calls that hold back commits."""
+        if self._holding:
+            turn_down(list(self._holding))
+            self._holding.clear()
+            self.oldest_holding = math.inf
+
     def line_of(self, key: bytes | None, partition: int | None) -> Line:
         if not self._shards or (key is None and partition is None):
             return self._lines[None]
@@ -64,7 +84,9 @@ class Lines:
         del line[serial]
         self.count -= 1
         self.size -= size
-        self._on_leave()
+        self._holding.pop(serial, None)
+        self.oldest_holding = next(iter(self._holding), math.inf)
+        self._on_leave(serial)
         first = next(iter(line.values()), None)
         if first is not None and not first.done():
             for woken in islice(line.values(), WAKE_COUNT):

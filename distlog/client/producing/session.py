@@ -56,8 +56,8 @@ class ProducerSession:
     @property
     def oldest_serial(self) -> float:
         """The serial of the oldest unacknowledged record; infinite if there is none."""
-        # The intake is read first, because records move from there to the windows.
-        return min(self.intake.oldest_serial, self.pipeline.serials.oldest)
+        # The admission is read first, because records move from there to the windows.
+        return min(self.admission.oldest_serial, self.pipeline.serials.oldest)
 
     async def flush(self) -> None:
         """Do the work of `Producer.flush`."""
@@ -140,7 +140,7 @@ class ProducerSession:
     def _refuse_records(self) -> None:
         # In this order, so that a caller whose record misses the intake sees the flag afterwards.
         self.pipeline.is_closed = True
-        self.intake.close()
+        self.admission.close()
         if (handle := self.handle()) is not None:
             handle.is_closed = True
 
@@ -175,6 +175,8 @@ class ProducerSession:
     async def _until_settled(self) -> None:
         """Wait for the records so far.  Other callers may keep the windows busy for ever."""
         serial = self.pipeline.next_serial()
+        # The record of a waiting call may still arrive with a lower serial.
+        self.intake.hurried_serial = max(self.intake.hurried_serial, serial)
         if self.pipeline.failure is None:
             await self.intake.until_taken(serial)
         self.pipeline.end_linger()
