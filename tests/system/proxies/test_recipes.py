@@ -85,6 +85,12 @@ def without_route(text):
     return text.replace("PathPrefix(`/`)", "Path(`/`)")
 
 
+def shorten_timeout(log):
+    """Let further calls fail soon.  On a busy machine, a first connection takes longer."""
+    log._client._timeout_s = 1
+    log._client._atomic._timeout_s = 1
+
+
 def test_missing_route_is_an_outage(node, tmp_path):
     routes = tmp_path / "traefik-nodes.yml"
     failures = []
@@ -96,10 +102,11 @@ def test_missing_route_is_an_outage(node, tmp_path):
     with (
         balancer("traefik", node, tmp_path) as address,
         SyncClient(address, on_retry=failures.append) as log,
-        SyncClient(address, timeout_s=1) as hasty,
+        SyncClient(address) as hasty,
         ThreadPoolExecutor() as threads,
     ):
         hasty.produce("default", b"before")
+        shorten_timeout(hasty)
         start = log.produce("default", b"before") + 1
         good = routes.read_text()
         replace_routes(without_route(good))
