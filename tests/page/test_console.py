@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+from datetime import timedelta
 from urllib.parse import quote
 
 from confluent_kafka import Producer
@@ -31,7 +32,7 @@ async def write(client, topic: str, partition: int, values: list[str]) -> None:
         await producer.produce_batch([each.encode() for each in values], partition=partition)
 
 
-def test_life_of_a_topic(make_cluster):
+def test_new_topic_shows_its_records(make_cluster):
     async def story(page, client):
         dialog = page.get_by_role("dialog")
         values = page.locator(".opens td:last-child")
@@ -76,6 +77,15 @@ def test_life_of_a_topic(make_cluster):
         await page.go_back()
         await expect(values.first).to_have_text("record 42")
 
+    at_follower(make_cluster(), story)
+
+
+def test_topic_is_changed_and_deleted(make_cluster):
+    async def story(page, client):
+        dialog = page.get_by_role("dialog")
+        await client.create_topic("orders", partition_count=2, retention_age_ms=timedelta(days=7))
+        await write(client, "orders", 0, ["a record"])
+        await page.goto("/topics/orders")
         await follow(page, "Settings")
         for value, kept in (("true", "unfinished records, 7 d"), ("false", "7 d")):
             await page.locator("[name=trims_finished]").select_option(value)

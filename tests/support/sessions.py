@@ -48,6 +48,8 @@ def environment(address: str) -> dict[str, str]:
         "COLUMNS": "100",
         "PYTHONUNBUFFERED": "1",
         "OPENBLAS_NUM_THREADS": "1",
+        # Only distlog's own tests need these plugins, and their imports take seconds.
+        "PYTEST_ADDOPTS": "-p no:schemathesis -p no:hypothesispytest",
         "DISTLOG_SERVER": address,
     }
 
@@ -63,11 +65,17 @@ def is_shown(shown: str, printed: str) -> bool:
 
 
 def check_session(
-    guide: Path, directory: Path, address: str, places: Mapping[str, str], rewrite: bool = False
+    guide: Path,
+    directory: Path,
+    address: str,
+    places: Mapping[str, str],
+    rewrite: bool = False,
+    only: str | None = None,
 ) -> None:
     """Run a guide's commands in `directory`, which gets a copy of examples/.
 
     `places` maps the addresses that the guide and the examples name to those of the test.
+    `only` selects one command, which must need no earlier one.
     """
 
     def placed(text: str) -> str:
@@ -79,7 +87,7 @@ def check_session(
     for program in copy.glob("*.py"):
         program.write_text(placed(program.read_text("utf-8")), "utf-8")
     page = guide.read_text("utf-8")
-    steps = steps_of(page)
+    steps = [step for step in steps_of(page) if only in (None, step["command"])]
     assert steps
     script = "".join(f"{placed(step['command'])}\nprintf '{SEPARATOR}'\n" for step in steps)
     outputs = in_terminal(script, directory, environment(address)).split(SEPARATOR)[:-1]

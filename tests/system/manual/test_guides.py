@@ -12,8 +12,11 @@ from tests.support.sessions import GUIDES, check_session, is_shown, steps_of
 NAMES = [
     guide.stem
     for guide in sorted(GUIDES.glob("*.md"))
-    if steps_of(guide.read_text("utf-8")) and guide.stem != "http"
+    if steps_of(guide.read_text("utf-8")) and guide.stem not in ("http", "testing")
 ]
+# Each command of this guide runs a test suite, which starts its own nodes.
+TESTING = GUIDES / "testing.md"
+PYTEST_COMMANDS = [step["command"] for step in steps_of(TESTING.read_text("utf-8"))]
 # Programs that pip does not install.  `.ci/install` installs them, and fails if it cannot.
 TOOLS = {"grpc": ("grpcurl", "jq")}
 
@@ -31,6 +34,12 @@ def test_guide_shows_real_output(name: str, tmp_path: Path, pytestconfig: pytest
         check(name, log, tmp_path, pytestconfig.getoption("rewrite"))
     if name == "frames":
         assert (tmp_path / "sales.png").read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.parametrize("command", PYTEST_COMMANDS, ids=lambda command: Path(command).stem)
+def test_example_suite_shows_real_output(command, tmp_path, pytestconfig):
+    rewrite = pytestconfig.getoption("rewrite")
+    check_session(TESTING, tmp_path, "127.0.0.1:1", {}, rewrite, only=command)
 
 
 def test_queue_commands_show_real_output(tmp_path: Path, pytestconfig: pytest.Config) -> None:
