@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
+import pytest
+
 from distlog.client.client import Client
 from tests.support.process_cluster import until
 from tests.system.member_changes import SIX, MakeGrowing, all_vote, move, removed
@@ -12,8 +14,10 @@ KNOWN_WITHIN_S = 3.0
 
 
 async def test_change_reaches_nodes_and_client_in_a_second(
-    make_growing: MakeGrowing, figure: Callable[[str], None]
+    make_growing: MakeGrowing, figure: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # After one slow answer, a client would pause for up to 3 s: see `test_poll_pauses.py`.
+    monkeypatch.setattr("distlog.client.transport.routing.POLL_PAUSE_FACTOR", 0.0)
     cluster = make_growing(SIX[:4])
     cluster.start("n1", "n2", "n3")
     await all_vote(cluster, "n1", "n2", "n3")
