@@ -43,10 +43,10 @@ FLOOD_SEEDS ?= 3
 INPUTS ?= 100000
 
 # Workers take whole files, in collection order, because pytest-xdist 3.8 ignores xdist_group with pytest 9.2.  There are two
-# workers for each core and one more, because the tests wait for half of their time.  Their number is limited because a test may start
-# three or more nodes.  With TESTS=, pytest uses no workers, so a debugger works.
+# workers for each core, because the tests wait for half of their time.  More would only make each test slower.  Their number is limited
+# because a test may start three or more nodes.  With TESTS=, pytest uses no workers, so a debugger works.
 WORKERS_MAX ?= 6
-IN_WORKERS := --numprocesses $$((2 * $$(nproc) + 1)) --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
+IN_WORKERS := --numprocesses $$((2 * $$(nproc))) --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
 # These tests check the text of the repository, so `make check` runs them and the targets that run everything else leave them out.
 CHECKS := tests/repo
 SUITE := $(IN_WORKERS) --ignore $(CHECKS) $(if $(CI),--durations=30)

@@ -12,7 +12,9 @@ from playwright.async_api import async_playwright, expect
 from distlog.client import Client
 from tests.support.process_cluster import ProcessCluster
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+# The first one has no window and no toolbar, and so needs the least CPU time.
+PROGRAMS = ("chromium-headless-shell", "chromium", "chromium-browser")
+CHROMIUM = next(filter(None, map(shutil.which, PROGRAMS)), None)
 TIMEOUT_MS = 30_000
 # `at_follower` fails if this text has become markup.
 HTML = '<img src=x onerror="alert(1)"><b id=injected>'
