@@ -2,11 +2,13 @@
 
 import asyncio
 import math
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
 from distlog import SyncClient
+from distlog.client.transport.attempts import Deadline
 from tests.support.hidden_nodes import emptied_entry, hide
 from tests.support.process_cluster import ProcessCluster
 from tests.unit.client.empty_logs import EMPTY_LOGS, open_empty_log
@@ -16,6 +18,21 @@ from tests.unit.client.empty_logs import EMPTY_LOGS, open_empty_log
 def no_timed_yields(monkeypatch):
     """Otherwise a pause of the machine sends a block in the middle of a test's records."""
     monkeypatch.setattr("distlog.client.producing.admission.YIELD_INTERVAL_S", math.inf)
+
+
+@pytest.fixture
+def few_retries(monkeypatch):
+    """End each call as at its deadline, after a few attempts.
+
+    A short timeout would also cut off the attempts themselves on a busy machine.
+    """
+    asked_counts = Counter()
+
+    def allows(deadline, _pause_s=0.0):
+        asked_counts[deadline] += 1
+        return asked_counts[deadline] <= 3
+
+    monkeypatch.setattr(Deadline, "allows", allows)
 
 
 @pytest.fixture(scope="module")

@@ -137,8 +137,9 @@ def test_create_reports_success_or_unknown_outcome(
     run(scenario())
 
 
+@pytest.mark.usefixtures("few_retries")
 async def test_time_lookup_needs_leader_only_on_miss() -> None:
-    async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.2) as client:
+    async with FakeCluster() as cluster, client_of(cluster) as client:
         cluster.fill([b"a", b"b", b"c"])
         cluster.interval_ms = 10
         assert await client.offset_for_time(0) == TimePosition(0, True)

@@ -227,8 +227,9 @@ async def test_stale_leader_is_outvoted() -> None:
         assert "block" not in cluster.nodes[0].calls
 
 
+@pytest.mark.usefixtures("few_retries")
 async def test_no_leader_times_out_without_writing() -> None:
-    async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.1) as client:
+    async with FakeCluster() as cluster, client_of(cluster) as client:
         cluster.leader = None
         cluster.election_rounds = 1_000_000
         with pytest.raises(NoLeader, match="3 nodes answered and none knows a leader"):
@@ -291,12 +292,13 @@ async def test_silent_address_times_out() -> None:
             await client.describe_topic()
 
 
+@pytest.mark.usefixtures("few_retries")
 async def test_foreign_grpc_server_is_detected() -> None:
     server = grpc.aio.server()
     address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
     await server.start()
     try:
-        async with Client(address, timeout_s=0.1) as client:
+        async with Client(address) as client:
             with pytest.raises(Unreachable, match="does not know the call"):
                 await client.produce(b"a")
             with pytest.raises(AnswerInvalid, match="does not know the call"):

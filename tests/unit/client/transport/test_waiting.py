@@ -40,8 +40,9 @@ async def test_wait_for_server_is_logged(
         assert said.endswith("(the addresses are those in DISTLOG_SERVER)")
 
 
+@pytest.mark.usefixtures("few_retries")
 async def test_wait_for_majority_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    async with FakeCluster() as cluster, Client(cluster.addresses, timeout_s=0.5) as client:
+    async with FakeCluster() as cluster, Client(cluster.addresses) as client:
         cluster.leader = None
         cluster.election_rounds = 1_000_000
         calls = (client.produce(b"x") for _ in range(3))
@@ -66,12 +67,13 @@ async def test_wait_for_login_names_the_issuer(error, caplog: pytest.LogCaptureF
     assert said == "calls wait for authentication: check the token and its issuer problem=why"
 
 
+@pytest.mark.usefixtures("few_retries")
 async def test_wait_callback_replaces_logging(caplog: pytest.LogCaptureFixture) -> None:
     told: list[Exception] = []
     async with FakeCluster() as cluster:
         cluster.leader = None
         cluster.election_rounds = 1_000_000
-        async with Client(cluster.addresses, timeout_s=0.5, on_retry=told.append) as client:
+        async with Client(cluster.addresses, on_retry=told.append) as client:
             with pytest.raises(NoLeader):
                 await client.produce(b"x")
     assert told
