@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from distlog.client.transport.routing import PollPauses
-from tests.support.virtual_loop import VirtualLoop
+from tests.support.steady_cluster import on_virtual_time
 
 
 @pytest.mark.parametrize(("poll_s", "pause_s"), [(0.01, 0.8), (0.1, 2), (0.15, 3), (2, 3)])
@@ -20,4 +20,4 @@ def test_pause_grows_with_the_last_poll(poll_s, pause_s):
         await pauses.wait()
         return now() - began_at
 
-    assert asyncio.run(pause(), loop_factory=VirtualLoop) == pytest.approx(pause_s)
+    assert on_virtual_time(pause) == pytest.approx(pause_s)
