@@ -59,7 +59,10 @@ class Admission:
         return min(self._lines.oldest_holding, self.intake.oldest_serial)
 
     def close(self) -> None:
-        """Report the waiting calls as turned down now, although they raise only when they wake."""
+        """Close the intake, and report the waiting calls as turned down.
+
+        The consumers must learn of those calls now, although the calls raise only when they wake.
+        """
         self.intake.close()
         self._lines.release_all(self._pipeline.turn_down)
         self._pipeline.backlog.changed()
@@ -285,12 +288,12 @@ class Admission:
         return self._lines.join(pipeline.next_serial(), key, partition, size, pipeline.spread)
 
     def _left(self, serial: int) -> None:
-        """Wake whatever may have waited for the call with this serial."""
+        """Wake the intake, the senders and the consumers that may wait for a call that left."""
         pipeline = self._pipeline
         self.intake.notify()
         if serial < self.intake.hurried_serial:
             pipeline.end_linger()
-        # Otherwise the acknowledgement of a block wakes the consumers.
+        # If a block is as old as the call, its acknowledgement wakes the consumers.
         if serial < pipeline.serials.oldest:
             pipeline.backlog.changed()
 
